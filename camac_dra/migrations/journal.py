@@ -25,6 +25,7 @@ type Marks = list[tuple[str, str, int]]
 type Runs = list[tuple[str, str, int, int, bytes]]
 """(recipient, sender session, first sequence number, message count, pickled envelopes)"""
 
+SUFFIX = ".journal"  # of the record files that `from_files` reads
 TABLES = {
     ("id", "length", "block"): (
         "SELECT recipient, sender, client, settled, runs.id % (1 << 40), length, block "

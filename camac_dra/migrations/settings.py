@@ -5,7 +5,7 @@ result, add it to `WITHOUT_EFFECT` instead.
 """
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from math import nextafter
 from typing import Any
@@ -86,6 +86,40 @@ RENAMED_CHOICES: dict[str, dict[str, str]] = {
     path: {"auction": "priority"} for path in ("environment.mechanism", "coordination.conflict_resolver")
 }
 
+# At their defaults, these are no part of a run's identity, so that ``--storage`` finds runs from before them.
+ADDED_SETTINGS = (
+    "environment.competitive",
+    "environment.custom_auction",
+    "environment.dynamics.replay.price_forecast",
+    "environment.dynamics.replay.price_published",
+    "environment.dynamics.replay.price_table",
+    "environment.dynamics.replay.price_unit",
+    "environment.dynamics.sessions.price_table",
+    "environment.metrics",
+    "environment.own_process",
+    "environment.process_timeout",
+    "environment.score_metric",
+    "environment.score_mode",
+    "environment.test_options",
+    "environment.validation_options",
+    "model.bidding",
+    "model.convolution",
+    "model.max_mean_notes",
+    "training.agent_ids",
+    "training.clip_reward_outliers",
+    "training.initial_checkpoint",
+    "training.check_workers",
+    "training.message_dropout",
+    "training.rollouts_per_problem",
+    "training.scale_by_problem",
+    "training.switch_cost",
+    "training.team_reward",
+    "training.total_envs",
+    "training.update_share",
+)
+FORMERLY_TRUE = "training.clip_reward_outliers"  # by default, up to 0.5.0; true thus names the same run
+SWITCHED_OFF_ON_RESUME = ("training.agent_ids", "model.convolution")  # in a run from before they existed
+
 
 @dataclass
 class RetiredMessages:
@@ -165,6 +199,11 @@ def earlier_replay_defaults(*, has_patience: bool, has_protocol: bool, has_bids:
     """Return the ``environment`` defaults that a replayed trace had up to 0.5.0, and has no longer."""
     defaults = {"contention": 1.0, "backlog_limit": None if has_patience else 8.0}
     return defaults if has_protocol and not has_bids else defaults | {"max_multiple": 3.0}
+
+
+def ignored_centralized_critic(sessions: Sequence[Mapping[str, Any]]) -> bool:
+    """Return whether a run with this provenance began before 0.3.0, when RLlib's critic was always local."""
+    return bool(sessions) and "version" not in sessions[0]
 
 
 def _keep_old_defaults(settings: dict[str, Any]) -> None:

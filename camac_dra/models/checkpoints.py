@@ -33,6 +33,7 @@ from gymnasium import spaces
 
 from camac_dra.migrations import checkpoints as legacy
 from camac_dra.migrations.settings import pin_reading_version
+from camac_dra.migrations.stored_state import complete_manifest, paused_absent_agents
 from camac_dra.models.files import dump_tensors, load_tensors, reporting_corruption, to_plain
 from camac_dra.models.team import PolicyMapping
 from camac_dra.models.version_1 import migrate_parts
@@ -56,7 +57,7 @@ from camac_dra.utils.schema.scenarios import pin_traits
 _log = logging.getLogger(__name__)
 FORMAT = "camac-dra checkpoint"
 VERSION = 4
-SUPPORTED_VERSIONS = (legacy.VERSION, 3, VERSION)  # 3 lacks the action mode and the agents' own spaces
+SUPPORTED_VERSIONS = (legacy.VERSION, 3, VERSION)
 WEIGHTS = "model_weights.pt"
 OPTIMIZER = "optimizer_state.pt"
 STATE = "training_state.pt"
@@ -186,6 +187,7 @@ def read_manifest(path: StrPath) -> Manifest:
             )
         if record["version"] == legacy.VERSION:
             record = legacy.convert_manifest(record)
+        record = complete_manifest(record)
         return Manifest(
             path=folder,
             iteration=int(record["iteration"]),
@@ -194,11 +196,9 @@ def read_manifest(path: StrPath) -> Manifest:
             team=PolicyMapping.from_description(record["team"]),
             hashes=dict(record["files"]),
             version=record["version"],
-            action_mode=check_one_of(
-                "action_mode", record.get("action_mode", MOST_LIKELY), ACTION_MODES, ConfigurationError
-            ),
+            action_mode=check_one_of("action_mode", record["action_mode"], ACTION_MODES, ConfigurationError),
             records_pausing="pauses_absent_agents" in record["team"],
-            custom_environment=record.get("custom_environment"),
+            custom_environment=record["custom_environment"],
         )
     except (LookupError, TypeError, ValueError, AttributeError, RecursionError) as error:
         raise CheckpointError(
@@ -273,24 +273,13 @@ def read_checkpoint(
         action_mode=manifest.action_mode,
         custom_environment=manifest.custom_environment,
     )
-    if manifest.version == legacy.VERSION:
-        settings = parse_saved_settings(checkpoint.config, str(path))
-        checkpoint = replace(checkpoint, **migrate_parts(vars(checkpoint), settings, str(path), problem))
     if manifest.records_pausing:
         return checkpoint
-    pauses = _is_from_rllib(manifest, checkpoint.config)
+    settings = parse_saved_settings(checkpoint.config, str(path))
+    if manifest.version == legacy.VERSION:
+        checkpoint = replace(checkpoint, **migrate_parts(vars(checkpoint), settings, str(path), problem))
+    pauses = paused_absent_agents(manifest.hashes.get(METRICS), settings)
     return replace(checkpoint, team=replace(checkpoint.team, pauses_absent_agents=pauses))
-
-
-def _is_from_rllib(manifest: Manifest, config: str) -> bool:
-    """Return whether RLlib trained a checkpoint, in a run or for ``save_policies``, which stores no metrics.
-
-    RLlib has always paused absent agents, but the manifests of earlier releases do not say so.
-    """
-    if manifest.hashes.get(METRICS) == hashlib.sha256(json_bytes({})).hexdigest():
-        return True
-    training = parse_saved_settings(config, str(manifest.path)).get("training")
-    return isinstance(training, dict) and training.get("trainer") == "rllib"
 
 
 def read_config_text(manifest: Manifest) -> str:

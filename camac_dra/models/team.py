@@ -13,6 +13,7 @@ from camac_dra.environment.foreign import ThirdPartyEnvironment
 from camac_dra.environment.foreign.neighbours import PERFECT_CHANNEL, ChannelModel, LinkTable, as_table
 from camac_dra.environment.foreign.pictures import Picture
 from camac_dra.environment.foreign.training_view import TrainingView, flat_inputs
+from camac_dra.migrations.stored_state import complete_team
 from camac_dra.models.agent_spaces import AgentSpaces
 from camac_dra.models.spaces import describe_space, space_of
 from camac_dra.utils.errors import ConfigurationError, ModelError
@@ -191,12 +192,13 @@ class PolicyMapping:
     @classmethod
     def from_description(cls, description: Mapping[str, Any]) -> PolicyMapping:
         """Rebuild a mapping from the output of `to_description`. The data is not validated."""
+        description = complete_team(description)
         agent_policies = [str(name) for name in description["policies"]]
         policies = tuple(dict.fromkeys(agent_policies))
         agent_ids = tuple(map(str, description["agents"]))
-        own_spaces = description.get("own_spaces")
-        unflattened_shape = description.get("unflattened_shape")
-        picture = description.get("picture")
+        own_spaces = description["own_spaces"]
+        unflattened_shape = description["unflattened_shape"]
+        picture = description["picture"]
         neighbours = description.get("neighbours")
         return cls(
             agent_ids,
@@ -205,16 +207,16 @@ class PolicyMapping:
             tuple(map(int, description["observation_shape"])),
             space_of(description["action_space"]),
             tuple(map(str, description["resources"])),
-            bool(description.get("rows", True)),
+            bool(description["rows"]),
             None if own_spaces is None else AgentSpaces(agent_ids, own_spaces),
             None if unflattened_shape is None else tuple(map(int, unflattened_shape)),
-            int(description.get("num_ids", 0)),
+            int(description["num_ids"]),
             None if picture is None else Picture(**picture),
-            int(description.get("state_size", 0)),
+            int(description["state_size"]),
             None if neighbours is None else as_table(neighbours),
             ChannelModel.from_description(description.get("channel", {})),
             None,
-            bool(description.get("pauses_absent_agents", False)),
+            bool(description["pauses_absent_agents"]),
             frozenset(map(str, description.get("masked_agents", ()))),
         )
 

@@ -9,6 +9,7 @@ from typing import Any
 
 import numpy as np
 
+from camac_dra.migrations.stored_state import complete_metrics
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.reporting.reports import MetricsExporter, flatten_metrics
@@ -233,17 +234,18 @@ class TrainingHistory:
             CheckpointError: an entry is missing.
         """
         try:
+            metrics = complete_metrics(metrics)
             training = metrics["training"]
             timing = metrics["timing"]
             return cls(
-                iterations=int(metrics.get("iterations", len(metrics["curves"].get("iteration", ())))),
+                iterations=int(metrics["iterations"]),
                 episode_rewards=list(training["episode_rewards"]),
                 episode_losses=list(training["episode_losses"]),
                 successes=list(training["recent_successes"]),
                 curves={name: list(column) for name, column in metrics["curves"].items()},
                 evaluations=list(metrics["evaluations"]),
-                by_policy=dict(metrics.get("by_policy", {})),
-                by_agent=dict(metrics.get("by_agent", {})),
+                by_policy=dict(metrics["by_policy"]),
+                by_agent=dict(metrics["by_agent"]),
                 seconds=float(timing["seconds"]),
             )
         except (KeyError, TypeError, AttributeError) as error:

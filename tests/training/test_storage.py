@@ -118,7 +118,7 @@ SIGNALS = {"factory": "tests.training.foreign_environments.Signals", "max_episod
     ],
 )
 def test_settings_keep_the_name_that_release_3118b66_gave_their_run(tmp_path, settings, name):
-    """A new setting belongs in ``_ADDED_SETTINGS``, or stored runs would silently start again."""
+    """A new setting belongs in ``ADDED_SETTINGS``, or stored runs would silently start again."""
     with stored(build_config(settings), str(tmp_path)) as run:
         assert run.config.training.name == name
 

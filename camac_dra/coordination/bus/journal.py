@@ -38,7 +38,6 @@ from camac_dra.utils.errors import JournalError, MessageError
 from camac_dra.utils.file_handler import StrPath
 
 SUFFIX = ".sqlite"
-LEGACY_SUFFIX = ".journal"  # record files from versions without a database
 SYNC_SECONDS = 30.0
 WRITE_INTERVAL_SECONDS = 1.0  # between background writes of settled offsets
 _SCHEMA = """
@@ -340,7 +339,7 @@ def _lock_databases(folder: Path, own: Path, locks: contextlib.ExitStack) -> dic
 def _lock_legacy_files(folder: Path, locks: contextlib.ExitStack) -> dict[Path, BinaryIO]:
     """Lock and return the legacy-format (non-SQLite) journal files left by dead processes."""
     files: dict[Path, BinaryIO] = {}
-    for path in folder.glob(f"*{LEGACY_SUFFIX}"):
+    for path in folder.glob(f"*{legacy.SUFFIX}"):
         try:
             file = locks.enter_context(path.open("r+b"))
             # Not `FileLock`, which may empty or remove the file that it locks.

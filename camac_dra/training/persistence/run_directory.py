@@ -15,6 +15,7 @@ from typing import IO, Any
 import numpy as np
 from filelock import lock_descriptor
 
+from camac_dra.migrations.settings import ADDED_SETTINGS, FORMERLY_TRUE
 from camac_dra.models.checkpoints import (
     FOLDER,
     NAME,
@@ -317,36 +318,6 @@ SESSION_SETTINGS = (
     "torch_threads",
     "wait_limit",
 )
-_ADDED_SETTINGS = (
-    "environment.competitive",
-    "environment.custom_auction",
-    "environment.dynamics.replay.price_forecast",
-    "environment.dynamics.replay.price_published",
-    "environment.dynamics.replay.price_table",
-    "environment.dynamics.replay.price_unit",
-    "environment.dynamics.sessions.price_table",
-    "environment.metrics",
-    "environment.own_process",
-    "environment.process_timeout",
-    "environment.score_metric",
-    "environment.score_mode",
-    "environment.test_options",
-    "environment.validation_options",
-    "model.bidding",
-    "model.convolution",
-    "model.max_mean_notes",
-    "training.agent_ids",
-    "training.clip_reward_outliers",
-    "training.initial_checkpoint",
-    "training.check_workers",
-    "training.message_dropout",
-    "training.rollouts_per_problem",
-    "training.scale_by_problem",
-    "training.switch_cost",
-    "training.team_reward",
-    "training.total_envs",
-    "training.update_share",
-)
 
 
 def comparable_settings(config: Config, left_out: Iterable[str]) -> dict[str, dict[str, Any]]:
@@ -357,8 +328,8 @@ def comparable_settings(config: Config, left_out: Iterable[str]) -> dict[str, di
     """
     if config.model.convolution:  # builds the same network as the default
         config = config.with_value("model.convolution", None)
-    if config.training.clip_reward_outliers:  # the default of the releases up to 0.5.0
-        config = config.with_value("training.clip_reward_outliers", None)
+    if config.value_at(FORMERLY_TRUE):
+        config = config.with_value(FORMERLY_TRUE, None)
     data: dict[str, dict[str, Any]] = json.loads(
         json.dumps(_as_json(as_portable_dict(config.for_training())))
     )
@@ -369,7 +340,7 @@ def comparable_settings(config: Config, left_out: Iterable[str]) -> dict[str, di
     options = data["environment"].get("dynamics", {}).get("options", {})
     for section in (options, options.get("evaluation", {})):
         section.pop(READING, None)  # a stored run keeps its own
-    for path in _ADDED_SETTINGS:
+    for path in ADDED_SETTINGS:
         parent, _, name = path.rpartition(".")
         if config.value_at(parent) is not None and config.value_at(path) == config.default_at(path):
             reduce(getitem, parent.split("."), data).pop(name, None)  # with a factory, some are not stored

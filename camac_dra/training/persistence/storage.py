@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from camac_dra.migrations.settings import earlier_replay_defaults
+from camac_dra.migrations import settings as legacy
 from camac_dra.models.checkpoints import (
     FOLDER,
     checkpoints_in,
@@ -105,16 +105,13 @@ def _run_name(config: Config, data: Mapping[str, str]) -> str:
 
 
 def _with_critic_of_earlier_release(config: Config, storage: str, data: Mapping[str, str]) -> Config:
-    """Return the configuration with a local critic if ``storage`` holds its run from before 0.3.0.
-
-    RLlib's trainer then replaced a centralised critic with a local one, and the run was named accordingly.
-    """
+    """Return the configuration with a local critic if ``storage`` holds its run under that name."""
     if (config.training.trainer, config.training.critic) != ("rllib", "centralized"):
         return config
     earlier = config.with_value("training.critic", "local")
     name = _run_name(earlier, data)
     sessions = parse_sessions(_read_stored(storage, f"{name}/{PROVENANCE}"))
-    if not sessions or "version" in sessions[0]:
+    if not legacy.ignored_centralized_critic(sessions):
         return config
     warn_once(
         f"training.critic: the run {name} keeps the local critic that an earlier release gave it. For a "
@@ -128,7 +125,7 @@ def _with_limits_of_earlier_release(config: Config, storage: str, data: Mapping[
     problem = config.environment
     if problem.dynamics.built_in_kind != "replay":
         return config
-    limits = earlier_replay_defaults(
+    limits = legacy.earlier_replay_defaults(
         has_patience=problem.patience is not None,
         has_protocol=config.coordination.protocol != "none",
         has_bids=problem.action_type == "bids",
@@ -185,15 +182,16 @@ def _changed_settings(config: Config, run_dir: Path, moved: Mapping[str, str]) -
     saved = stored_config(source, {"training.check_memory": False})
     before = comparable_settings(saved, LOCATION_SETTINGS)
     now = comparable_settings(config, LOCATION_SETTINGS)
-    for section, name in (("training", "agent_ids"), ("model", "convolution")):
-        if config.value_at(f"{section}.{name}") is None and before[section].get(name) is False:
-            del before[section][name]  # resuming a run of an earlier release has switched it off
+    for setting in legacy.SWITCHED_OFF_ON_RESUME:
+        section, _, name = setting.partition(".")
+        if config.value_at(setting) is None and before[section].get(name) is False:
+            del before[section][name]
     changes = {}
     for setting in CHANGEABLE_ON_RESUME:
         section, _, name = setting.partition(".")
         if before[section].pop(name, None) != (value := now[section].pop(name, None)):
             changes[setting] = value
-    if config.training.clip_reward_outliers:  # `comparable_settings` does not tell it from the default
-        changes["training.clip_reward_outliers"] = True
+    if config.value_at(legacy.FORMERLY_TRUE):  # `comparable_settings` does not tell it from the default
+        changes[legacy.FORMERLY_TRUE] = True
     check_same_settings(run_dir, before, now)
     return changes

@@ -15,7 +15,7 @@ from camac_dra.environment.adapters.sequential import SequentialEnvironment
 from camac_dra.environment.foreign import ThirdPartyEnvironment
 from camac_dra.environment.foreign.training_view import TrainingView
 from camac_dra.environment.vector_api import StepResult
-from camac_dra.migrations.held_actions import read_held_actions
+from camac_dra.migrations.stored_state import complete_credit_state
 from camac_dra.training.rollout.held_rows import Columns, HeldRows
 from camac_dra.utils.config.validation import warn_once
 
@@ -304,11 +304,11 @@ class RewardCredit:
 
     def set_state(self, state: dict[str, Any]) -> None:
         """Restore a state from `get_state` of any release, and take ownership of its arrays."""
-        state = read_held_actions(state)
+        state = complete_credit_state(state, self._probation)
         self._accounts = _Accounts(**state["accounts"])
         self._held = HeldRows(**state["held_rows"])
         self._pays_leavers = self._team_reward or state["pays_leavers"]
-        self._probation = state.get("probation", self._probation)
+        self._probation = state["probation"]
         self._agents_leave = state["agents_leave"]
 
 

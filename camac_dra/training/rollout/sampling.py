@@ -15,6 +15,7 @@ import torch
 from camac_dra.environment.foreign.env_context import in_worker
 from camac_dra.environment.vector_api import StepResult, VectorMultiAgentEnvironment
 from camac_dra.environment.vector_environment import shuffle_instances, skip_played_instances
+from camac_dra.migrations.stored_state import complete_sampling_state
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.actor import Actor
 from camac_dra.models.files import tensors_to_arrays, to_plain
@@ -389,17 +390,17 @@ class EnvRunner:
         A third-party environment can be restored only if its seed determines all of its randomness. If it
         cannot be restored, the running episodes are restarted with a warning.
         """
+        state = complete_sampling_state(state, self._episodes.earned)
         try:
             self.env.set_state(tensors_to_arrays(state["environment"]))
             self._episodes.observations = tensors_to_arrays(state["observations"])
-            unknown = np.full_like(self._episodes.earned, np.nan)  # older checkpoints lack this entry
-            self._episodes.earned = tensors_to_arrays(state.get("earned", unknown))
+            self._episodes.earned = tensors_to_arrays(state["earned"])
             self.policy.memory = to_plain(state["memory"])
             self._timed_out = bool(state["cut"])
-            if self._episodes.credit is not None and "credit" in state:  # older checkpoints lack it
+            if self._episodes.credit is not None and state["credit"] is not None:
                 self._episodes.credit.set_state(tensors_to_arrays(state["credit"]))
         except EpisodesLostError as error:
             logger.warning("Restarting the running episodes: %s", error)
             self._episodes.begin()
         self._generator.set_state(state["generator"])
-        self._monitor.clipper = RewardClipper(**state.get("reward_scale", {}))  # older checkpoints lack it
+        self._monitor.clipper = RewardClipper(**state["reward_scale"])

@@ -16,7 +16,8 @@ from camac_dra.apps.holding.deployment.price_feed import PriceFeed
 from camac_dra.apps.holding.deployment.report import SHADOW_NOTE, Report
 from camac_dra.apps.holding.policy import WAIT_COST, check_wait_cost
 from camac_dra.apps.holding.schedulers import open_scheduler
-from camac_dra.apps.holding.schedulers.scheduler import CPUS, UNITS
+from camac_dra.apps.holding.schedulers.scheduler import UNITS
+from camac_dra.migrations.stored_state import unrecorded_holding_unit
 from camac_dra.tables.cells.timestamps import HOUR
 from camac_dra.tables.prices.options import PriceOptions
 from camac_dra.utils.cluster.ray_session import ray_session
@@ -117,14 +118,11 @@ def _choose_unit(request: HoldingRequest, history: History, detected: str) -> st
 
 
 def _unrecorded_unit(request: HoldingRequest) -> str | None:
-    """Return the unit of an earlier version's history: CPUs on Slurm, or else the one in its report."""
-    if request.plant.startswith("slurm"):
-        return CPUS
     try:
         page = (request.folder / REPORT).read_bytes()
     except OSError:
-        return None
-    return next((unit for unit in UNITS.values() if f"x {unit} x".encode() in page), None)
+        page = b""
+    return unrecorded_holding_unit(request.plant, page)
 
 
 def _release_at_stop(controller: Controller, journal: Journal) -> None:

@@ -16,6 +16,7 @@ from camac_dra.apps.holding.jobs import JOB
 from camac_dra.apps.holding.prices import HourlyPrices
 from camac_dra.apps.holding.schedulers.scheduler import RELEASABLE, Job, JobState, Listing
 from camac_dra.environment.dynamics.publication import Publication
+from camac_dra.migrations.stored_state import complete_holding_history
 from camac_dra.tables.cells.timestamps import DAY, HOUR
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.file_handler import atomic_write_bytes
@@ -120,12 +121,12 @@ class History:
             return cls()
         try:
             with path.open("rb") as file, np.lib.npyio.NpzFile(file) as arrays:
-                names = json.loads(arrays["names"].item())
+                names = complete_holding_history(json.loads(arrays["names"].item()))
                 since, time, capacity = arrays["scalars"].tolist()
                 listed = dict(zip(names["ids"], map(Record._make, arrays["listed"].tolist()), strict=True))
                 history = cls(since, time, capacity, listed, arrays["finished"], dict(arrays["prices"]))
-                history.unit = names.get("unit")
-                history.overdue, history.abandoned = names.get("overdue", {}), names.get("abandoned", 0)
+                history.unit = names["unit"]
+                history.overdue, history.abandoned = names["overdue"], names["abandoned"]
         except Exception as error:  # noqa: BLE001 - a damaged archive can raise anything
             raise ConfigurationError(
                 f"--log: {path}: cannot be read ({error}). Delete it to start afresh"
