@@ -5,7 +5,8 @@ import inspect
 import logging
 import time
 from collections import Counter, deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import lru_cache, partial
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -14,13 +15,12 @@ import numpy as np
 from camac_dra.coordination.agent_policy import make_policy
 from camac_dra.coordination.deployed_environment import DeployedEnvironment
 from camac_dra.coordination.message_bus import Envelope, MessageBus, default_bus, warn_of_bypassed_override
-from camac_dra.coordination.message_handler import call_handler
 from camac_dra.coordination.state_sync import StateSync
 from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.environment.foreign.values import copy_data
 from camac_dra.models.acting import JointPolicy, Policy
 from camac_dra.utils.config.validation import warn_once
-from camac_dra.utils.customisation import Fixed, overridden_methods
+from camac_dra.utils.customisation import Fixed, accepts, overridden_methods, signature_of
 from camac_dra.utils.errors import (
     AgentError,
     BusClosedError,
@@ -41,6 +41,7 @@ TIME = "time"
 
 _CACHE_SECONDS = 1.0  # how long the neighbours' states are cached
 _NEW_AGENT = "Close this agent, and create another"
+_Call = Callable[[Callable[..., Any], dict[str, Any], str], Any]
 _log = logging.getLogger(__name__)
 
 
@@ -367,7 +368,7 @@ class Agent:
         received = self._counts["received"]
         try:
             with exit_as_error() if is_deployed else contextlib.nullcontext():
-                result = call_handler(self.receive_message, envelope.message, envelope.sender)
+                result = _call_handler(self.receive_message, envelope.message, envelope.sender)
             if inspect.iscoroutine(result):
                 result.close()
                 raise AgentError(
@@ -438,3 +439,27 @@ def _choose_bus(bus: MessageBus | None, env: Environment) -> MessageBus:
     check_instance("bus", bus, MessageBus, AgentError)
     warn_of_bypassed_override(bus, "receive", "receive_envelopes")
     return bus
+
+
+def _call_handler(handler: Callable[..., Any], message: dict[str, Any], sender: str) -> Any:
+    """Return the handler's result for a message, and pass the sender if its signature has room for it."""
+    if inspect.ismethod(handler):  # all agents of a class share its function
+        return _call_of_method(handler.__func__)(handler, message, sender)
+    return _call_of(handler)(handler, message, sender)
+
+
+@lru_cache(maxsize=128)  # reading a signature takes longer than delivering a message
+def _call_of_method(function: Callable[..., Any]) -> _Call:
+    return _call_of(partial(function, None))
+
+
+def _call_of(handler: Callable[..., Any]) -> _Call:
+    names = list(signature_of(handler).parameters)
+    if names[:2] in (["sender_id", "message"], ["sender", "message"]):
+        return lambda handler, message, sender: handler(sender, message)
+    if accepts(handler, {}, ""):
+        return lambda handler, message, sender: handler(message, sender)
+    keyword = "sender" if "sender" in names else "sender_id"
+    if accepts(handler, {}, **{keyword: ""}):
+        return lambda handler, message, sender: handler(message, **{keyword: sender})
+    return lambda handler, message, sender: handler(message)

@@ -16,8 +16,7 @@ from camac_dra.environment.observations.observer import PARTIAL_PER_RESOURCE
 from camac_dra.models.acting import JointPolicy, Policy
 from camac_dra.models.actor import Actor
 from camac_dra.models.base import BaseModel, EntityModel, class_path, has_own_forward
-from camac_dra.models.board_check import check_board_model
-from camac_dra.models.boards import BoardModel
+from camac_dra.models.boards import BoardModel, check_board_model
 from camac_dra.models.deciding import Decider
 from camac_dra.models.distributions import (
     ActionHead,

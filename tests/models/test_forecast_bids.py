@@ -9,7 +9,7 @@ from scipy.optimize import linprog
 
 from camac_dra.environment.observations.timeline import Timeline
 from camac_dra.models.forecasting.arrivals import ArrivalForecaster
-from camac_dra.models.forecasting.hedging import PRICE_SCENARIOS, hedged_amount
+from camac_dra.models.forecasting.bids import PRICE_SCENARIOS, hedged_amount
 from camac_dra.models.forecasting.pool import add_interval_demand, work_to_run_now
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.training.online_learning import LearningPolicy

@@ -4,8 +4,8 @@ import math
 
 import pytest
 
-from camac_dra.training.distributed.advice import ExchangeAdvisor
 from camac_dra.training.distributed.group import ExchangeCost
+from camac_dra.training.distributed.workers import ExchangeAdvisor
 from tests.training.small_algorithms import config_of
 from tests.training.test_sharing import TOY, make_learner, shipped
 

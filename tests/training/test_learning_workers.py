@@ -14,7 +14,6 @@ import ray
 from camac_dra.training import experiment
 from camac_dra.training.algorithm import build_algorithm
 from camac_dra.training.algorithms.learner import Learner
-from camac_dra.training.distributed import advice
 from camac_dra.training.distributed import workers as module
 from camac_dra.training.distributed.worker import weights_checksum
 from camac_dra.training.environments import vector_factory
@@ -142,8 +141,8 @@ def check_a_drifting_replica_is_overwritten(algorithm, caplog):
 
 
 def check_slow_exchanges_cause_advice_once(algorithm, monkeypatch, caplog):
-    monkeypatch.setattr(advice, "MIN_SECONDS", 0.0)
-    monkeypatch.setattr(advice, "MAX_SHARE", 0.0)
+    monkeypatch.setattr(module, "MIN_SECONDS", 0.0)
+    monkeypatch.setattr(module, "MAX_SHARE", 0.0)
     curve(algorithm, 2)
     assert caplog.text.count("training.num_workers to 0") == 1
 

@@ -6,7 +6,7 @@ learn. The main process adopts the result only if every member finishes; otherwi
 
 import logging
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 import numpy as np
@@ -15,8 +15,8 @@ from ray.exceptions import RayError, RayTaskError
 
 from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.training.algorithms.learner import Learner, UpdateMetrics
-from camac_dra.training.distributed.advice import ExchangeAdvisor
-from camac_dra.training.distributed.group import Membership
+from camac_dra.training.algorithms.ppo import PPO
+from camac_dra.training.distributed.group import ExchangeCost, Membership
 from camac_dra.training.distributed.sharing import assign_owners, has_owners
 from camac_dra.training.distributed.worker import (
     NEW_EPISODES,
@@ -41,6 +41,16 @@ FAILURE_GRACE = 3.0  # seconds for the other members to notice that an exchange 
 POLL_SECONDS = 0.5  # between checks for an interruption
 MAX_FAILURES = 4  # consecutive failed updates
 TIMEOUT_GROWTH = 3.0  # factor on the group's timeout after a failed exchange between live members
+
+MIN_SECONDS = 10.0  # of training, before the exchanges' share of the time is judged
+MAX_SHARE = 0.2  # more always causes advice
+# More causes advice if minibatches can grow. That saves several times the exchanges' share, because every
+# worker also repeats each minibatch's optimiser step and the overhead of its operations.
+NOTABLE_SHARE = 0.02
+GROWTH_FACTORS = (4, 2)  # of the minibatches, in order of preference
+# What must remain with larger minibatches. Their quality is not measured below these numbers.
+MIN_GRADIENT_STEPS = 96  # per iteration
+MIN_MINIBATCHES = 24  # per epoch
 
 logger = logging.getLogger(__name__)
 
@@ -261,6 +271,52 @@ class LearningWorkers(WorkerPool, Rollout):
             self._record(method, ray.get(ref, timeout=seconds))
         except RayError:
             logger.debug("The overdue call of worker %d has no result", index + 1)
+
+
+class ExchangeAdvisor:
+    """Adds up the time of a run's exchanges, and names one setting to change if they take too much of it."""
+
+    def __init__(self, learner: Learner) -> None:
+        self._learner = learner
+        self._seconds = 0.0
+        self._exchange_seconds = 0.0
+        self._has_advised = False
+
+    def record(self, seconds: float, costs: Iterable[ExchangeCost]) -> str | None:
+        """Add an iteration that took ``seconds``, with each worker's cost. Return advice at most once.
+
+        Only the lowest cost counts, because the others include the wait for a slower worker.
+        """
+        cost = min(costs, key=lambda each: each.seconds)
+        self._seconds += seconds
+        self._exchange_seconds += cost.seconds
+        if self._has_advised or self._seconds < MIN_SECONDS:
+            return None
+        share = self._exchange_seconds / self._seconds
+        batch_size = self._larger_batch_size(cost.reductions)
+        if batch_size is not None and share > NOTABLE_SHARE:
+            remedy = (
+                f"Each of an iteration's {cost.reductions} minibatches also has a fixed cost, which workers "
+                f"cannot divide. To train faster, set training.batch_size to {batch_size}, and check "
+                "that the score holds"
+            )
+        elif share > MAX_SHARE:
+            remedy = "For more throughput, set training.num_workers to 0 and train one seed on each core"
+        else:
+            return None
+        self._has_advised = True
+        return f"Exchanges between the workers take {share:.0%} of the training time. {remedy}"
+
+    def _larger_batch_size(self, gradient_steps: int) -> int | None:
+        """Return a larger batch size that leaves enough of an iteration's ``gradient_steps``, if any does."""
+        learner = self._learner
+        if not isinstance(learner, PPO):  # the steps of the others need not fall as their minibatches grow
+            return None
+        needed = max(MIN_GRADIENT_STEPS, MIN_MINIBATCHES * learner.num_epochs)
+        for factor in GROWTH_FACTORS:
+            if gradient_steps >= factor * needed:
+                return factor * learner.config.training.batch_size
+        return None
 
 
 def merge_states(by_rank: Mapping[int, Any], owners: Mapping[str, int]) -> Any:

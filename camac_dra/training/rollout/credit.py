@@ -2,11 +2,11 @@
 
 A trajectory is an agent's actions from its arrival to its termination, its truncation or the episode's end.
 
-Axes: T steps, B environments, N agents, H steps added in front for held actions.
+Axes: T steps, B environments, N agents, R held rows, H steps added in front for held actions.
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from typing import Any
 
 import numpy as np
@@ -16,7 +16,6 @@ from camac_dra.environment.foreign import ThirdPartyEnvironment
 from camac_dra.environment.foreign.training_view import TrainingView
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.migrations.stored_state import complete_credit_state
-from camac_dra.training.rollout.held_rows import Columns, HeldRows
 from camac_dra.utils.config.validation import warn_once
 
 SHORT_TRAJECTORY = 8  # actions; holding longer ones whole would make most samples of a waiting agent stale
@@ -24,6 +23,7 @@ PROBATION_STEPS = 10  # after the first departure, in which an environment may s
 _NO_STEP = -1
 
 PayingEnvironment = ThirdPartyEnvironment | TrainingView | SequentialEnvironment  # may pay absent agents
+Columns = dict[str, np.ndarray]  # (T, B, N, ...) or (T + 1, B, N, ...) by name
 
 # The columns (T + 1, B, N) that hold the outcomes during `RewardCredit.assign`, and in the held rows
 _REWARDS = "outcome/rewards"
@@ -71,6 +71,51 @@ class _Accounts:
     terminated: np.ndarray  # bool, since its latest action
     left: np.ndarray  # bool, terminated or truncated since its latest action
     num_actions: np.ndarray  # in its trajectory
+
+
+@dataclass
+class HeldRows:
+    """Rows of agents that are absent when a fragment ends, without the gaps between those rows.
+
+    Attributes:
+        rows: (R, ...) by column.
+        indices: (3, R) each row's distance from its agent's last row, its environment and its agent.
+    """
+
+    rows: Columns = field(default_factory=dict)
+    indices: np.ndarray = field(default_factory=lambda: np.zeros((3, 0), int))
+
+    @classmethod
+    def of(cls, columns: Mapping[str, np.ndarray], selected: np.ndarray) -> HeldRows:
+        """Copy the ``selected`` (T + 1, B, N) rows. A column of T steps repeats its last one."""
+        steps, envs, agents = np.nonzero(selected)
+        if not len(steps):
+            return cls()
+        distances = selected[::-1].cumsum(0)[::-1][selected] - 1
+        rows = {
+            name: column[steps.clip(max=len(column) - 1), envs, agents] for name, column in columns.items()
+        }
+        return cls(rows, np.stack([distances, envs, agents]))
+
+    @property
+    def num_steps(self) -> int:
+        """The number of steps by which `prepend` lengthens the columns."""
+        return int(self.indices[0].max(initial=0))
+
+    def prepend(self, columns: Mapping[str, np.ndarray]) -> Columns:
+        """Return the next fragment's columns with the stored rows in front. The arguments may be overwritten.
+
+        Each agent's last stored row takes the fragment's first step, which is free because the agent is
+        absent then. Rows in front that belong to no stored row repeat that step.
+        """
+        distances, envs, agents = self.indices
+        count = self.num_steps
+        merged = {}
+        for name, column in columns.items():
+            merged[name] = np.concatenate([column[:1].repeat(count, axis=0), column]) if count else column
+            if name in self.rows:
+                merged[name][count - distances, envs, agents] = self.rows[name]
+        return merged
 
 
 class RewardCredit:
