@@ -88,6 +88,17 @@ def test_a_run_with_todays_limits_is_preferred_to_one_with_the_earlier_limits(tm
     assert folder() != folder(contention=1.0, backlog_limit=8.0, max_multiple=3.0) != folder()
 
 
+@pytest.mark.parametrize(
+    ("sessions", "critic"), [([{}], "local"), ([{"version": "0.3.0"}], "centralized"), ([], "centralized")]
+)
+def test_only_a_run_from_before_0_3_0_keeps_its_local_critic(tmp_path, sessions, critic):
+    config = build_config({"training": {"trainer": "rllib", "critic": "centralized", "name": "mine"}})
+    (tmp_path / "mine").mkdir()
+    (tmp_path / "mine" / "provenance.json").write_text(json.dumps({"sessions": sessions}))
+    with stored(config, str(tmp_path)) as run:
+        assert run.config.training.critic == critic
+
+
 @pytest.mark.slow
 def test_run_without_agent_ids_resumes_under_a_command_that_does_not_mention_them(train):
     game = [
