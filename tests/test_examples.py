@@ -179,7 +179,7 @@ def test_channel_trains_deploys_and_exports_as_its_page_says(
     assert load_policy("from_script").act([1.0, 1.0], "station_0") in (0, 1)
     delay = dict(re.findall(r"^ (trained|take_turns) +([\d.]+)", output, re.MULTILINE))
     assert float(delay["trained"]) < 0.8 * float(delay["take_turns"])
-    assert re.search("Verdict: a (tie with|win against) longest_queue", output)
+    assert re.search("Comparison: a (tie with|win against) longest_queue", output)
 
     (log,) = tmp_path.rglob("decisions.csv")
     decisions = list(csv.DictReader(log.read_text().splitlines()))

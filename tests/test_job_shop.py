@@ -56,9 +56,8 @@ def orders(tmp_path):
 @pytest.mark.smoke
 def test_the_job_shop_trains_deploys_and_compares(trained, root, tmp_path):
     run, screen = trained
-    expected = (
-        "first 4 of 80 shops.*gap to best known.*Verdict: .*loss against tabu.*decisions by.*Next, .*--output"
-    )
+    table = "first 4 of 80 shops.*gap to best known.*Comparison: .*loss against tabu"
+    expected = f"{table}.*in favour of tabu.*decisions by.*Next, .*--output"
     assert re.search(expected, screen)
     stored = json.loads((run / "comparison.json").read_text())
     gaps = {row["name"]: row["measures"]["gap"] for row in stored["rows"]}

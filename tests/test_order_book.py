@@ -57,7 +57,7 @@ def test_evaluate_writes_checked_schedules_and_measures_the_lead_against_the_bes
     orders = awkward_book(folder / "orders.csv", 0, sizes=(24, 24))
     words = f"evaluate --checkpoint {SHIPPED} --data orders.csv --schedule out.csv --json out.json"
     screen = command(*words.split(), *QUICK_SEARCH)
-    assert re.search("Read 48 orders.*weighted.*on time.*flow.*Verdict.*Verdict: .* search", screen)
+    assert re.search("Read 48 orders.*weighted.*on time.*flow.*Comparison:.*Comparison: .* search", screen)
     assert read_rows(folder / "out.csv")[0]["step"] == "10"
     stored, checked = (
         json.loads((folder / "out.json").read_text()),
@@ -82,7 +82,7 @@ def test_there_is_nothing_to_gain_if_a_rule_has_nearly_every_order_on_time(folde
     words = (
         f"evaluate --config order_book --policy {policy} --heuristics edd --data orders.csv --json out.json"
     )
-    assert re.search("Verdict: there is nothing to gain.*The lead is", command(*words.split()))
+    assert re.search("Comparison: there is nothing to gain.*The mean difference is", command(*words.split()))
     verdict = json.loads((folder / "out.json").read_text())["verdict"]
     assert (verdict["outcome"], verdict["punctual_rule"]) == (outcome, "edd")
 

@@ -60,7 +60,7 @@ def test_own_orders_in_manufacturing(run):
     assert rows["mwkr"]["makespan"] == 12 + 30
     assert "held-out" not in screen
     assert re.search(
-        r"Verdict: undecided against \w+ on training data.*Not held out.*replay 1 instance", screen
+        r"Comparison: undecided against \w+ on training data.*Not held out.*replay 1 instance", screen
     )
     assert stored["held_out"] is stored["verdict"]["held_out"] is False
     assert (stored["verdict"]["num_samples"], stored["verdict"]["interval"]) == (1, None)

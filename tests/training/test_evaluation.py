@@ -213,6 +213,7 @@ def test_the_table_has_a_line_for_each_policy(compared: Any) -> None:
     share = comparison.rows["price"].share_of_oracle
     assert f"{100 * share:.1f} %" in lines["price"]
     assert "central" in lines["myopic"]
+    assert lines["market_planner"].split()[1] == "jointly"  # the word also fits agents that only talk
     assert "3 held-out episodes, seed 11" in text
     assert "The optimum is" in text
     assert "myopic knows which agents leave in the current step; the agents do not." in text
@@ -225,10 +226,13 @@ def test_the_table_has_a_line_for_each_policy(compared: Any) -> None:
         (
             0.80,
             0.90,
-            ["a loss against greedy. The lead is -10.0 points", "To beat the rule"],
+            [
+                "a loss against greedy. The mean difference is 10.0 points, in favour of greedy",
+                "To beat the baseline",
+            ],
         ),
-        (0.90, 0.80, ["a win against greedy. The lead is +10.0 points"]),
-        (0.902, 0.90, ["a tie with greedy", "To beat the rule"]),
+        (0.90, 0.80, ["a win against greedy. The mean difference is 10.0 points, in favour of trained"]),
+        (0.902, 0.90, ["a tie with greedy", "To beat the baseline"]),
         (
             1.0,
             0.999,
@@ -256,7 +260,7 @@ def test_table_reports_whether_the_trained_policy_beats_the_best_rule(
     assert all(sentence in text for sentence in sentences)
     assert ("--policy greedy" in render_as_text(comparison.table())) is (len(sentences) > 1)
     others_first = dict(reversed(rows.items()))
-    assert "simple rule" not in printed(Comparison(others_first, reference, 1, SEED))
+    assert "simple baseline" not in printed(Comparison(others_first, reference, 1, SEED))
 
 
 @pytest.mark.parametrize(

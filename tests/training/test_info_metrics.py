@@ -316,5 +316,5 @@ def test_a_key_stays_text(tmp_path):
     comparison = ForeignComparison(rows, 2, 0, score_metric=ScoreMetric(key, "max"))
     text = " ".join(render_as_text(comparison.table()).split())
     assert f"{key} [95 %]" in text
-    assert f"The verdict follows {key}" in text
+    assert f"Policies are ranked by {key}" in text
     assert "<script>" not in comparison.report(None, None, "run").write(tmp_path / "page.html").read_text()

@@ -85,8 +85,11 @@ def test_page_reports_when_a_simple_rule_is_better(evaluated: str, rule: str) ->
     checked(page.text())
     (finding,) = page.findings
     if rule == "greedy_agreed":
-        assert [line.partition(" reach")[0] for line in finding.title] == ["A simple rule", "Trained agents"]
-        assert "for the best simple rule (greedy_agreed: requests all pending" in finding.lead
+        assert [line.partition(" reach")[0] for line in finding.title] == [
+            "A simple baseline",
+            "Trained agents",
+        ]
+        assert "for the best simple baseline (greedy_agreed: requests all pending" in finding.lead
         better, *_ = finding.cautions
         assert better.startswith("To run greedy_agreed instead: python -m camac_dra.run")
         assert better.endswith(" --checkpoint RUN --policy greedy_agreed")
@@ -94,9 +97,9 @@ def test_page_reports_when_a_simple_rule_is_better(evaluated: str, rule: str) ->
     else:
         assert [line.partition(" reach")[0] for line in finding.title] == [
             "Trained agents",
-            "The best simple rule",
+            "The best simple baseline",
         ]
-        assert "for the best simple rule (fair_share" in finding.lead
+        assert "for the best simple baseline (fair_share" in finding.lead
         assert finding.cautions == ["This is a single training run; another may do slightly better or worse."]
         assert finding.sections[0].heading == "The result is a win against fair_share"
 
@@ -108,7 +111,7 @@ def test_page_reports_a_tie_with_a_simple_rule() -> None:
     page = build_comparison_page(
         config, trained, compare([trained, HEURISTICS["greedy_agreed"]()], config, 2, 0), "t"
     )
-    assert page.findings[0].title[1] == "It is a tie with a simple rule."
+    assert page.findings[0].title[1] == "It is a tie with a simple baseline."
 
 
 @pytest.mark.slow

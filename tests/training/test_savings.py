@@ -135,8 +135,8 @@ def test_table_reports_when_a_baseline_beats_the_agents(config: Config) -> None:
     assert max(map(len, render_as_text(comparison.table()).splitlines())) <= 80
     text = table_text(comparison)
     assert "agents that keep learning (learning) 75.0 % 240.0 37.5 % 100.00 %" in text
-    assert "against 100.0 % for the best rival, cheap_hours" in text
-    assert "a loss against cheap_hours. The lead is -25.0 points" in text
+    assert "against 100.0 % for the best baseline, cheap_hours" in text
+    assert "a loss against cheap_hours. The mean difference is 25.0 points, in favour of cheap_hours" in text
     assert "--policy cheap_hours" in text
 
 

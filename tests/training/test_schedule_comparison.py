@@ -62,6 +62,12 @@ def test_the_interval_pairs_the_results_of_each_shop(config: Config) -> None:
     assert (verdict.unit, verdict.sample) == ("points", "shop")
 
 
+def test_a_caveat_of_both_verdicts_is_printed_once(config: Config) -> None:
+    caption = compared(config.with_value("training.evaluation_episodes", 1), "mwkr", "tabu").caption()
+    assert caption.count("Comparison: undecided") == 2
+    assert caption.count("A single shop gives no interval") == 1
+
+
 def test_another_metric_takes_the_place_of_the_gap(config: Config) -> None:
     config = config.with_value("environment.dynamics.kind", f"{__name__}.FirstOrderShop")
     comparison = task_for(config).compare(ShortestTime(), ["mwkr", "fifo"], "RUN", None)

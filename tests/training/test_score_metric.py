@@ -113,7 +113,10 @@ def test_the_table_and_the_report_show_the_metric_in_place_of_the_optimum(furnac
     assert "ranked by fuel use; lower is better" in comparison.caption()
     assert "optimum" not in comparison.caption().lower()
     (finding,) = comparison.report(furnace, Low(), "run").findings
-    assert finding.title == ["low reaches a mean fuel use of 2.", "It is undecided against a simple rule."]
+    assert finding.title == [
+        "low reaches a mean fuel use of 2.",
+        "It is undecided against a simple baseline.",
+    ]
     assert [row[0] for row in finding.sections[0].table.rows] == ["idle", "low", "full"]
 
 

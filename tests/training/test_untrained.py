@@ -38,7 +38,7 @@ def test_win_needs_a_lead_over_untrained_agents(untrained, rule, expected):
     comparison = comparison_of(100, trained=80, untrained=untrained, rule=rule)
     verdict = comparison.verdict
     assert (verdict.outcome, verdict.rival, verdict.beaten) == expected
-    assert f"against {rule}.0 % for the best simple rule (rule" in comparison.caption()
+    assert f"against {rule}.0 % for the best simple baseline (rule" in comparison.caption()
     assert (verdict.deploy_command() is not None) == (rule > 80) == ("To beat the" in comparison.caption())
 
 
@@ -54,7 +54,7 @@ def test_third_party_win_needs_a_lead_over_untrained_agents(untrained, rule, exp
 
 
 @pytest.mark.parametrize(
-    ("untrained", "effect"), [(50, "has matched the rule"), (80, "is not shown to help")]
+    ("untrained", "effect"), [(50, "has matched the baseline"), (80, "is not shown to help")]
 )
 def test_tie_says_what_training_achieved(untrained, effect):
     caption = comparison_of(100, trained=80, untrained=untrained, rule=80).caption()

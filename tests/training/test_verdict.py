@@ -80,9 +80,23 @@ def test_missing_evidence_leaves_the_verdict_undecided(
 
 def test_text_gives_the_lead_and_its_interval_in_points() -> None:
     assert decide([2, 10, 18]).text() == (  # the margin is 4.303 * 4 / sqrt(3)
-        "Verdict: a tie with rule. The lead is +5.0 points (95 % interval from 3 weeks: -4.9 to +14.9). "
-        "There is too little test data to tell them apart."
+        "Comparison: a tie with rule. The mean difference is 5.0 points, in favour of trained "
+        "(95 % interval from 3 weeks: -4.9 to 14.9). There is too little test data to tell them apart."
     )
+
+
+def test_a_loss_is_told_as_a_difference_in_favour_of_the_baseline() -> None:
+    verdict = decide([-16, -18, -20])
+    assert verdict.text() == (
+        "Comparison: a loss against rule. The mean difference is 9.0 points, in favour of rule "
+        "(95 % interval from 3 weeks: 6.5 to 11.5)."
+    )
+    assert verdict.to_dict()["lead"] == -9.0
+
+
+@pytest.mark.parametrize("leads", [[0, 0], [-0.01, -0.01]])
+def test_a_difference_that_rounds_to_zero_favours_nobody(leads: list[float]) -> None:
+    assert "difference is 0.0 points (95 % interval from 2 weeks: 0.0 to 0.0)" in decide(leads).text()
 
 
 @pytest.mark.parametrize("weeks", [2, 3, 12])
@@ -128,7 +142,7 @@ def test_there_is_no_win_without_a_planner_that_ran_out_of_time(
     monkeypatch.setattr(rules["receding_horizon"], "requests", give_up)
     comparison = compared(config, 1.0, 7.0, names=None)
     assert "It is undecided against" in title(config, comparison)
-    assert "A win needs every rival, but receding_horizon ran out of time." in table_text(comparison)
+    assert "A win needs every baseline, but receding_horizon ran out of time." in table_text(comparison)
     assert comparison.to_dict()["verdict"]["outcome"] == "undecided"
     assert "No rule tried here" in title(config, compared(config, 1.0, 7.0, names="least_slack"))
 
@@ -148,7 +162,7 @@ def untrained_save_half(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_saving_that_untrained_agents_match_is_no_win(tmp_path: Path) -> None:
     config = alternating(tmp_path)
     comparison = compared(config, 2.0, 6.0)
-    assert "for the best rival, least_slack. Verdict: a tie with untrained." in table_text(comparison)
+    assert "for the best baseline, least_slack. Comparison: a tie with untrained." in table_text(comparison)
     assert "They do not beat untrained agents." in title(config, comparison)
 
 

@@ -16,7 +16,7 @@ from camac_dra.training.evaluation.episodes import selection_seed
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.tasks.task import BaselineKind, Task
 from camac_dra.training.evaluation.third_party.competition import Champion
-from camac_dra.training.evaluation.verdict import Verdict
+from camac_dra.training.evaluation.verdict import Verdict, verdict_texts
 from camac_dra.training.evaluation.workers.spreading import Planned
 from camac_dra.utils.errors import OutOfTimeError
 from camac_dra.utils.file_handler import output_errors
@@ -76,7 +76,7 @@ def write_verdicts(verdicts: Sequence[Verdict], folder: Path) -> None:
         OutputError: the disk is full or the folder cannot be written.
     """
     with closing(EventWriter(folder)) as events:
-        events.add_text("verdict", " ".join(verdict.text() for verdict in verdicts))
+        events.add_text("verdict", " ".join(verdict_texts(verdicts)))
 
 
 def write_references(task: Task, rules: Sequence[str], run: Path, steps: Sequence[int]) -> None:

@@ -4,6 +4,7 @@ The terminal, the report, TensorBoard and ``comparison.json`` all show the same 
 """
 
 import math
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace
 from typing import Any, Literal, Self
 
@@ -109,11 +110,11 @@ class Verdict:
         """The sentences on missing evidence. Training data and a missing rival undermine only a win."""
         reasons = list(self.flaws)
         if self.interval is None:
-            reasons.append(f"A single {self.sample} gives no interval, so the lead may be chance.")
+            reasons.append(f"A single {self.sample} gives no interval, so this may be chance.")
         if self.measured == "win" and not self.held_out:
             reasons.append("A win needs test data that the agents were not trained on.")
         if self.measured == "win" and self.timed_out:
-            reasons.append(f"A win needs every rival, but {', '.join(self.timed_out)} ran out of time.")
+            reasons.append(f"A win needs every baseline, but {', '.join(self.timed_out)} ran out of time.")
         return reasons
 
     @property
@@ -162,9 +163,12 @@ class Verdict:
         command = self.deploy_command(shell.line_break("    "))
         return [] if command is None else ["", f"To run {self.rival} instead:", f"  {command}"]
 
-    def text(self) -> str:
-        """Return the sentences that state the outcome and the evidence for it."""
-        sentences = [self._headline(), f"The lead is {self._evidence()}.", *self.undecided_because]
+    def text(self, after: Verdict | None = None) -> str:
+        """Return the outcome and its evidence, without the caveats of a verdict that it comes ``after``."""
+        caveats = [
+            each for each in self.undecided_because if not after or each not in after.undecided_because
+        ]
+        sentences = [self._headline(), f"The mean difference is {self._evidence()}.", *caveats]
         if self.outcome == "tie" and self.interval and not self.interval[0] <= 0.0 <= self.interval[1]:
             sentences.append("That is too small to matter.")
         if self.is_inconclusive:
@@ -178,14 +182,17 @@ class Verdict:
     def messages_text(self) -> str:
         """Return the sentence on a verdict against `NO_MESSAGES`."""
         finding = _EFFECTS_OF_MESSAGES["undecided" if self.interval is None or self.flaws else self.measured]
-        return f"{finding}: the lead over the same agents without messages is {self._evidence()}."
+        return f"{finding}: the mean difference to the same agents without messages is {self._evidence()}."
 
     def _evidence(self) -> str:
-        lead = f"{self._format(self.lead)} {self.unit}"
+        """Return the size of the difference and whom it favours. Its interval has the same direction."""
+        sign, ahead = (-1.0, self.rival) if self.lead < 0.0 else (1.0, self.subject)
+        size = self._format(abs(self.lead))
+        text = f"{size} {self.unit}" + f", in favour of {ahead}" * bool(float(size))
         if self.interval is None:
-            return lead
-        bounds = " to ".join(map(self._format, self.interval))
-        return f"{lead} ({100 * LEVEL:.0f} % interval from {self.num_samples} {self.sample}s: {bounds})"
+            return text
+        bounds = " to ".join(map(self._format, sorted(sign * bound for bound in self.interval)))
+        return f"{text} ({100 * LEVEL:.0f} % interval from {self.num_samples} {self.sample}s: {bounds})"
 
     def to_dict(self) -> dict[str, Any]:
         """Return the ``verdict`` section of ``comparison.json``."""
@@ -199,10 +206,15 @@ class Verdict:
         return self.unit == _POINTS
 
     def _headline(self) -> str:
-        return f"Verdict: {self.phrase}."
+        return f"Comparison: {self.phrase}."
 
     def _format(self, lead: float) -> str:
-        return f"{lead:+z.1f}" if self._is_percentage else f"{lead:+z.4g}"
+        return f"{lead:z.1f}" if self._is_percentage else f"{lead:z.4g}"
+
+
+def verdict_texts(verdicts: Sequence[Verdict]) -> list[str]:
+    """Return the text of each verdict. Only the first gives the caveats that they share."""
+    return [verdict.text(verdicts[0] if index else None) for index, verdict in enumerate(verdicts)]
 
 
 def deploy_advice(verdict: Verdict | None) -> list[str]:

@@ -48,7 +48,7 @@ def test_carbon_command_plans_trains_deploys_and_compares(
 
 
 def check_screen(result: str, progress: str, run: Path) -> None:
-    assert re.search(r"(?s)^12 held-out weeks .*\(learning\).*Verdict: .*Report: .*Next, .* init ", result)
+    assert re.search(r"(?s)^12 held-out weeks .*\(learning\).*Comparison: .*Report: .*Next, .* init ", result)
     assert "t CO2" in result
     assert f" {run / 'report.html'}\n" in result
     assert not re.search(r"reward|Jain|\bseed\b|Assumed", result + progress, re.IGNORECASE)

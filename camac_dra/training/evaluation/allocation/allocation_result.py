@@ -35,7 +35,7 @@ from camac_dra.utils.schema import Config, EnvironmentConfig
 _MIN_WAIT = 0.05  # in steps; shorter waits are negligible
 _MIN_SUCCESS_RATE = 0.9  # a lower success rate indicates scarce capacity
 _MAX_UNREPORTED_GAP = 0.001  # the table does not mention a smaller optimality gap
-_DECISION_LABELS = {"together": "agreed", "centrally": "central"}
+_DECISION_LABELS = {"together": "jointly", "centrally": "central"}
 _OPTIMUM_NOTE = "Optimum: the result of a planner with perfect foresight."
 _INTERVAL_NOTE = (
     "The share of the optimum is computed over all episodes together. The confidence interval is for the "
@@ -349,7 +349,7 @@ def answer(comparison: Comparison) -> str:
     if comparison.verdict is None:
         return " ".join([f"{result}.", *comparison.messages_finding()])
     rival = comparison.rows[comparison.verdict.baseline]
-    rule = f"the best {'simple' if is_trained(row) else 'other'} rule ({rival.name}: {rival.description})"
+    rule = f"the best {'simple' if is_trained(row) else 'other'} baseline ({rival.name}: {rival.description})"
     sentences = [f"{result}, against {format_result(rival)} for {rule}.", comparison.verdict.text()]
     return " ".join([*sentences, *comparison.messages_finding()])
 
@@ -365,13 +365,13 @@ def advice(comparison: Comparison) -> list[str]:
         finding = f"There is nothing to learn here: {baseline.name} does as well as perfect foresight."
         return [finding, _explain_optimal_rule(baseline)] if comparison.has_plain_queues else [finding]
     if verdict.outcome == "tie" and not verdict.is_inconclusive and (control := comparison.untrained_verdict):
-        effect = "has matched the rule" if control.outcome == "win" else "is not shown to help"
+        effect = "has matched the baseline" if control.outcome == "win" else "is not shown to help"
         return [f"Training {effect}: untrained agents reach {format_result(comparison.rows[UNTRAINED])}."]
     agreement_tip = (
         "" if row.decides == "together" else (" enable an agreement protocol (coordination.protocol),")
     )
     return [
-        f"To beat the rule, train longer (training.num_episodes),{agreement_tip} try another "
+        f"To beat the baseline, train longer (training.num_episodes),{agreement_tip} try another "
         "model.type, or give agents more information (environment.observation_type).",
     ]
 
@@ -428,11 +428,11 @@ def _headline(comparison: Comparison, row: Row) -> list[str]:
     if verdict.beaten and verdict.outcome != "undecided":
         return [result, UNTRAINED_HEADLINE]
     if verdict.outcome in ("tie", "undecided"):
-        return [result, verdict.no_winner_headline("a simple rule")]
+        return [result, verdict.no_winner_headline("a simple baseline")]
     rival_result = format_result(comparison.rows[verdict.rival])
     if verdict.outcome == "loss":
-        return [f"A simple rule reaches {rival_result}.", result]
-    rule = "simple rule" if is_trained(row) else "other rule"
+        return [f"A simple baseline reaches {rival_result}.", result]
+    rule = "simple baseline" if is_trained(row) else "other baseline"
     return [result, f"The best {rule}{'' if verdict.beats_all else ' tried here'} reaches {rival_result}."]
 
 

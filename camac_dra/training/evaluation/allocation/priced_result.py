@@ -89,7 +89,7 @@ class PricedComparison(ComparisonWithSavings):
         finding = Finding(
             f"{title}: {describe_problem(problem)}, in {span(savings, self.audit.adjective)}",
             savings_report.headline(savings, verdict),
-            " ".join([*conclusion(savings, verdict), "The baseline is to run everything at once."]),
+            " ".join([*conclusion(savings, verdict), "Savings are against running everything at once."]),
             [
                 *self.data_caveats(),
                 *cautions(savings),

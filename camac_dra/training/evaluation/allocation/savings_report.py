@@ -174,7 +174,7 @@ def _period_sections(savings: Savings) -> Iterator[PageSection]:
         ahead = int((values[0] > values[1] + 1e-6 * np.abs(values).max()).sum())
         subject = "The agents are" if is_agents(row) else f"{row.name} is"
         heading = f"{subject} ahead in {ahead} of {count} {period}s"
-        text.insert(0, f"The comparison is with {best_rule.name}, the best rival over all {period}s.")
+        text.insert(0, f"The comparison is with {best_rule.name}, the best baseline over all {period}s.")
     numbers = np.arange(count) + 1
     lines = [Line(_legend(policy, best_rule), y, numbers) for policy, y in zip(shown, values, strict=True)]
     marks = [(n, f"{period} {n}" if n == 1 else str(n), "") for n in _evenly_spaced(numbers, _MAX_MARKS)]

@@ -168,7 +168,7 @@ def conclusion(savings: Savings, verdict: Verdict | None) -> list[str]:
     if not math.isnan(row.share):
         result += (
             f" That is {percent(row.share)} of the optimum's saving, against "
-            f"{percent(savings.rows[verdict.baseline].share)} for the best rival, {verdict.baseline}."
+            f"{percent(savings.rows[verdict.baseline].share)} for the best baseline, {verdict.baseline}."
         )
     paragraphs = [result, verdict.text()]
     if is_agents(row) and verdict.outcome == "tie" and verdict.rival == TracePlanner.name:

@@ -19,7 +19,7 @@ from camac_dra.training.evaluation.allocation.savings import AGENTS
 from camac_dra.training.evaluation.allocation.schedules import gantt_chart
 from camac_dra.training.evaluation.episodes import Row
 from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE
-from camac_dra.training.evaluation.verdict import NEGLIGIBLE_SHARE, NO_MESSAGES, Verdict
+from camac_dra.training.evaluation.verdict import NEGLIGIBLE_SHARE, NO_MESSAGES, Verdict, verdict_texts
 from camac_dra.utils.reporting.page import Finding, Page, PageSection, PageTable, make_dot_entry
 from camac_dra.utils.reporting.page.gantt import Gantt
 from camac_dra.utils.reporting.progress import make_result_table
@@ -130,7 +130,7 @@ class ScheduleComparison(Comparison):
 
     def caption(self) -> str:
         """Return the verdicts and their caveats."""
-        return "\n".join([self._answer(), *(verdict.text() for verdict in self.verdicts), *self._caveats()])
+        return "\n".join([self._answer(), *verdict_texts(self.verdicts), *self._caveats()])
 
     def table(self) -> Table:
         """Return the comparison as a terminal table."""
@@ -151,7 +151,7 @@ class ScheduleComparison(Comparison):
         finding = Finding(
             f"{title}: {self._title()}",
             [self._answer()],
-            " ".join(verdict.text() for verdict in self.verdicts),
+            " ".join(verdict_texts(self.verdicts)),
             [*self._caveats(), *[SINGLE_RUN_NOTE] * is_trained(self.subject)],
             [(_format_result(row), f"{row.name} ({_kind(row)})") for row in rows],
             [self._ranking(), PageSection(heading, gantt=self.chart())],

@@ -35,7 +35,7 @@ class TardinessVerdict(Verdict):
         if self.punctual_rule != self.rival:
             return super()._headline()
         reason = f"nearly every order is on time under {self.punctual_rule}"
-        return f"Verdict: there is nothing to gain, since {reason}. It is {self.phrase}."
+        return f"Comparison: there is nothing to gain, since {reason}. It is {self.phrase}."
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -93,7 +93,7 @@ class TardinessComparison(ScheduleComparison):
             yield self._describe_real_orders()
         rule = self._best_baseline(central=False)
         if rule is not None and self._share_on_time(rule) > self._share_on_time(self.subject):
-            yield f"More orders are on time under {rule.name}; the verdict counts only tardiness."
+            yield f"More orders are on time under {rule.name}; the comparison counts only tardiness."
         if (before := self.rows.get(PRETRAINED)) is not None and before.result:
             change = 100.0 * (self.subject.result / before.result - 1.0)
             yield f"Adapting changed their tardiness by {change:+z.1f} % against {PRETRAINED}."
