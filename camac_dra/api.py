@@ -22,8 +22,10 @@ from camac_dra.training.evaluation.comparison import run_evaluation
 from camac_dra.training.evaluation.tasks.baselines import select_heuristics, start_baselines
 from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.persistence.output_folders import timestamped_folder
+from camac_dra.training.persistence.run_directory import REPORT
 from camac_dra.training.training_loop import Status
 from camac_dra.utils.cluster.ray_session import own_address, quiet_ray
+from camac_dra.utils.command_line import module_command
 from camac_dra.utils.config.code_settings import with_script_code
 from camac_dra.utils.config.config_loader import Source, build_config
 from camac_dra.utils.config.validation import warn_once
@@ -39,6 +41,7 @@ if TYPE_CHECKING:
 __all__ = ["Run", "open_run", "train"]
 
 _FACTORY = "environment.factory"
+_NEXT = "Next:        run.evaluate() tests the agents, run.deploy() runs them as Ray actors"
 
 
 @dataclass(frozen=True)
@@ -98,6 +101,7 @@ class Run:
         with HAS_AGENTS.set(agent is not None):
             _, config = _agents_and_config(self.checkpoint, self.config, overrides, trust=True)
         folder = timestamped_folder(self.checkpoint, "deployed") if log_dir is None else nullcontext(log_dir)
+        make_display(quiet=self.quiet).say("Starting the agents as Ray actors")
         with folder as log:
             deployed = deploy_agent(agent, self.checkpoint, config=config, log_dir=log, **options)
         if not self.quiet:
@@ -149,6 +153,8 @@ def train(
         comparison = experiment.compare(options.display)
         if not quiet:
             show(comparison.table())
+            report = f"Report:      {folder / REPORT}\n" * (folder / REPORT).exists()
+            print(f"\n{report}Curves:      {module_command('tensorboard.main', '--logdir', folder)}\n{_NEXT}")
         return Run(folder, experiment.best_checkpoint().absolute(), experiment.config, quiet)
 
 

@@ -69,6 +69,17 @@ def test_importable_class_gives_a_run_that_the_commands_open(train, tmp_path, ca
     assert capsys.readouterr().out == printed
 
 
+def test_training_ends_with_the_files_and_the_next_step(tmp_path, capsys):
+    settings = {**SHORT, "environment.max_episode_length": 5, "training.output_dir": str(tmp_path)}
+    run = camac_dra.train(notebook.Lamps, settings | {BASELINES: [notebook.perfect], "training.report": True})
+    captured = capsys.readouterr()
+    assert "Comparing with tests.notebook.perfect and random actions on 2 test episodes" in captured.err
+    report, curves, step = captured.out.splitlines()[-3:]
+    assert report == f"Report:      {run.folder / 'report.html'}"
+    assert "--logdir" in curves
+    assert "run.deploy()" in step
+
+
 @pytest.mark.parametrize("convert", [str, build_config, lambda name: build_config(name).model_dump()])
 def test_configuration_trains_as_the_command_does(convert, tmp_path):
     settings = {**SHORT, "environment.max_episode_length": 5, "training.output_dir": str(tmp_path)}

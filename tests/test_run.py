@@ -262,6 +262,20 @@ def test_charging_heuristic_is_rejected_for_a_non_charging_environment(
 
 
 @pytest.mark.slow
+def test_training_repeats_no_result_and_says_what_to_run_next(
+    tmp_path: Path, small: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    arguments = ["--config", small, "--training.output_dir", str(tmp_path), "--training.name", "r"]
+    assert main([*arguments, "--training.num_episodes", "1"]) == 0
+    captured = capsys.readouterr()
+    assert "Training is complete after 1 iteration.\n" in captured.err
+    lines = list(filter(None, captured.out.splitlines()))
+    assert len(set(lines)) == len(lines)
+    for command in ("evaluate", "deploy"):
+        assert f" -m camac_dra.run {command} --checkpoint {tmp_path / 'r'}\n" in captured.out
+
+
+@pytest.mark.slow
 def test_resume_extends_a_finished_run(
     root: Path, tmp_path: Path, small: str, capsys: pytest.CaptureFixture[str]
 ) -> None:

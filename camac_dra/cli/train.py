@@ -120,7 +120,8 @@ def run_training(experiment: Experiment, display: Display) -> int:
         latest = experiment.run.checkpoints.latest()
         print(f"Stopped with a checkpoint in {latest}\nResume:      {experiment.loop.resume_command}")
         return EXIT_SIGNAL_BASE + (experiment.loop.signal_number or 0)
-    display.say(f"Training is {status.value} after {experiment.loop.history.iterations} iterations.")
+    count = experiment.loop.history.iterations
+    display.say(f"Training is {status.value} after {count} iteration{'s' * (count != 1)}.")
     return 0
 
 
@@ -146,6 +147,7 @@ def show_results(experiment: Experiment, comparison: ComparisonResult, deployed:
 
     run = experiment.run.path
     show(comparison.table())
+    print()
     if deployed is not None:
         summary = deployed.summary
         latency = f"{1e3 * summary.latency_p50:.1f} ms each"
@@ -223,7 +225,7 @@ def _compare(experiment: Experiment, deployed: Deployed | None, display: Display
 
 
 def format_run_summary(experiment: Experiment) -> str:
-    """Return the locations of a run's results, and the commands that inspect them."""
+    """Return the locations of a run's results, and the commands that use them."""
     from camac_dra.training.persistence.run_directory import COMPARISON, REPORT
 
     run = experiment.run.path
@@ -235,6 +237,7 @@ def format_run_summary(experiment: Experiment) -> str:
             f"Best policy: {experiment.best_checkpoint()}",
             f"Curves:      {curves_command(run)}",
             f"Evaluate:    {format_command('evaluate', '--checkpoint', run, *trust)}",
+            f"Deploy:      {format_command('deploy', '--checkpoint', run, *trust)}",
         ]
     )
 

@@ -53,6 +53,16 @@ def test_metrics_match_the_recorded_decisions() -> None:
     assert "2 deaths, 1 restarts, back after 3.0 s" in format_lines(summary_lines(summary))
 
 
+@pytest.mark.parametrize(
+    ("cost", "count"), [(CommunicationCost(learned_messages=8), 0), (CommunicationCost(2, 4, 64), 1)]
+)
+def test_the_agreement_has_a_line_only_with_a_protocol(cost: CommunicationCost, count: int) -> None:
+    telemetry = Telemetry(["cpu"], ["a", "b"])
+    grants = np.zeros((2, 1))
+    telemetry.add(Decision(grants, cost=cost), grants, outcome([4.0, 2.0]), 0.1, 0.2, over_capacity=False)
+    assert format_lines(summary_lines(summary_of(telemetry))).count("Agreement:") == count
+
+
 def test_latency_history_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("camac_dra.deployment.runtime.runtime_telemetry._MAX_HISTORY", 3)
     telemetry = Telemetry(["cpu"], ["a", "b"])

@@ -156,7 +156,9 @@ def test_sampled_actions_differ_between_batches_of_episodes(run):
 
 @pytest.mark.slow
 def test_progress_line_shows_training_and_validation_scores_on_the_same_scale(trained):
-    reward, validation = map(float, re.fullmatch(r"reward (\S+)  validation (\S+)", trained[1][-1]).groups())
+    reward, validation = map(
+        float, re.fullmatch(r"reward (\S+)  validation score (\S+)", trained[1][-1]).groups()
+    )
     assert reward == pytest.approx(validation, abs=2.5)
 
 

@@ -269,6 +269,7 @@ def test_one_resolver_serves_training_evaluation_and_deployment(trainer, tmp_pat
     with pytest.raises(CheckpointError, match=r"environment\.claims"):
         camac_dra.open_run(run.folder, {"environment.factory": CHARGERS})
     deployed = run.deploy(Crowding, plant=Chargers, log_dir=tmp_path / "log")
+    assert "Starting the agents as Ray actors" in capsys.readouterr().err
     with pytest.raises(CapabilityError, match="--chaos: cannot be used with --policy"):
         deploy(run.config, Request(None, "crowd", options=Options(2)))
     log = pd.read_csv(tmp_path / "log" / "decisions.csv")

@@ -22,7 +22,13 @@ def test_a_comparison_names_each_stage(monkeypatch: pytest.MonkeyPatch) -> None:
     log = io.StringIO()
     with progress.comparison_progress(Display(log, seconds=0.0), "Comparing"):
         evaluate_against_baselines(make_heuristic("random", config), config, ["greedy"])
-    expected = ["Comparing", "  0.0%  random", " 33.3%  optimum", " 66.7%  greedy", "100.0%"]
+    expected = [
+        "Comparing",
+        "  0.0%  working on random",
+        " 33.3%  working on optimum",
+        " 66.7%  working on greedy",
+        "100.0%  done",
+    ]
     assert log.getvalue().splitlines() == expected
 
 
@@ -33,7 +39,7 @@ def test_progress_within_an_episode_is_shown_while_the_caller_is_blocked(
 
     class Log(io.StringIO):
         def write(self, text: str) -> int:
-            if text == " 25.0%  greedy\n":
+            if text == " 25.0%  working on greedy\n":
                 halfway.set()
             return len(text)
 

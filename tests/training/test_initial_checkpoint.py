@@ -194,7 +194,7 @@ def test_the_last_progress_line_shows_the_adapted_agents_score():
     _, run = train(starting_from(source, stores({"continuous": True}), {}), Display(screen))
     first, last = (row["score"] for row in metrics_of(run)["evaluations"])
     assert first != last
-    assert f"validation {last:.4g}" in screen.getvalue().splitlines()[-1]
+    assert f"validation score {last:.4g}" in screen.getvalue().splitlines()[-1]
 
 
 def test_a_shared_policy_starts_every_agents_own(tiny):

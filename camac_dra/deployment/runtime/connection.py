@@ -190,9 +190,7 @@ def describe_plant(plant: object, path: str | None, interval: float, *, shadow: 
     """Return a status message that describes how the deployment uses the plant."""
     if path is None:
         shadow_note = " in which every agent gets its fair share" if shadow else ""
-        return (
-            f"No --plant was given, so this simulates test episodes{shadow_note}. No real system is changed"
-        )
+        return f"Simulating test episodes{shadow_note}. Without --plant, no real system is changed"
     seconds = max(plant.interval, interval) if isinstance(plant, Plant) else interval
     pace = f"One decision every {seconds:g} s" if seconds else "No pause between decisions"
     zone = ""

@@ -164,9 +164,12 @@ def summary_lines(summary: Summary) -> dict[str, str]:
         "Fairness": f"Jain's index {summary.jain:.3f}",
         "Conflicts": f"in {summary.conflict_rate:.1%} of the decisions; "
         f"over capacity {summary.over_capacity} times",
-        "Agreement": f"{summary.rounds:.1f} rounds, {summary.messages:.1f} messages, "
-        f"{summary.message_bytes / 1024:.1f} KiB per decision",
     }
+    if summary.rounds:
+        allocation["Agreement"] = (
+            f"{summary.rounds:.1f} rounds, {summary.messages:.1f} messages, "
+            f"{summary.message_bytes / 1024:.1f} KiB per decision"
+        )
     lines = runtime_lines(summary, allocation)
     if summary.shadow:
         rows = ((name, amount, summary.applied[name]) for name, amount in summary.granted.items())

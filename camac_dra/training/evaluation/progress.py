@@ -58,11 +58,15 @@ _tracker: ContextVar[_Tracker | None] = ContextVar("comparison", default=None)
 @contextmanager
 def comparison_progress(display: Display, title: str) -> Iterator[None]:
     """Show ``title``, and then the progress of the comparison that runs in the block."""
+
+    def show(share: float, stage: str) -> None:
+        display.update(round(share * _TOTAL), None, None, stage and f"working on {stage}")
+
     display.begin(title, 0, _TOTAL)
     try:
-        with _tracked(lambda share, name: display.update(round(share * _TOTAL), None, None, name)):
+        with _tracked(show):
             yield
-        display.update(_TOTAL, None, None, "")
+        display.update(_TOTAL, None, None, "done")
     finally:
         display.end()
 

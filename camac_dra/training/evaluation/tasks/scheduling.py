@@ -120,7 +120,7 @@ class SchedulingTask(AllocationTask):
         shops = _options(self.config.environment.held_out()).read()
         if len(shops) < 2:
             return None
-        return f"Deploying on {shops[0].name}, the first of {len(shops)} shops; evaluate schedules them all"
+        return f"Deploying on {shops[0].name}, the first of {len(shops)} shops; the evaluate command runs all"
 
     def baseline_jobs(self, heuristics: Sequence[str]) -> list[BaselineJob]:
         """Return only the heuristics."""

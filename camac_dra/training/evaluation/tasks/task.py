@@ -142,7 +142,7 @@ class Task(ABC):
         if validation is not None and (metric := self.score_axis()):
             parts.append(f"validation {metric.key} {validation['score'] / metric.factor:.4g}")
         elif validation is not None:
-            parts.append(f"validation {validation['score']:.4g}")
+            parts.append(f"validation score {validation['score']:.4g}")
         return "  ".join(parts)
 
     def check_env(self, env: VectorMultiAgentEnvironment) -> None:  # noqa: B027 (optional)

@@ -268,7 +268,7 @@ class ThirdPartyTask(Task):
 
     def describe_baselines(self, heuristics: Sequence[str]) -> str:
         """Return the names of the baselines."""
-        return " and ".join(["random actions", *self.config.environment.baselines])
+        return " and ".join(filter(None, [", ".join(self.config.environment.baselines), "random actions"]))
 
     def record_video(self, policy: JointPolicy) -> bytes:
         """Render an episode in which ``policy`` controls all agents."""
