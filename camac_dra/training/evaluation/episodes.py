@@ -211,21 +211,32 @@ def evaluate(
         policy.begin(env)
         return env
 
+    result = _play_batches(policy, section, itertools.starmap(begin, batches), len(batches), watch)
+    _log.debug("%s: %d episodes from seed %d, score %s", policy.name, num_episodes, seed, result.score)
+    return result
+
+
+def _play_batches(
+    policy: RequestPolicy,
+    section: EnvironmentConfig,
+    envs: Iterator[VectorEnvironment],
+    num_batches: int,
+    watch: StepCallback | None,
+) -> EvaluationResult:
+    """Play the episodes that each of the ``envs`` has just begun, and collect their metrics."""
     episodes: list[dict[str, float]] = []
     schedules: list[Schedule] = []
-    envs = itertools.starmap(begin, batches)
     num_played = 0
     for env in envs:
         bookkeeper = Bookkeeper(env.dynamics, env.state.weights) if section.dynamics.has_price_trace else None
         group, step = _stepper(policy, env, envs, watch, bookkeeper)
         for share in _play(policy, group, step):
-            advance_stage((num_played + share * len(group)) / len(batches))
+            advance_stage((num_played + share * len(group)) / num_batches)
         num_played += len(group)
         for each in group:
             episodes += each.measures()
             schedules += each.schedules
     measures = {name: np.array([episode[name] for episode in episodes]) for name in episodes[0]}
-    _log.debug("%s: %d episodes from seed %d, %s", policy.name, num_episodes, seed, episodes[0])
     return EvaluationResult(
         name=policy.name,
         episodes=measures,
