@@ -5,12 +5,11 @@ from __future__ import annotations
 import argparse
 from collections.abc import Sequence
 from pathlib import Path
-from textwrap import fill
 from typing import TYPE_CHECKING, Any
 
 from camac_dra.cli.data import DATA, SCHEDULE, print_data_notes, with_test_files
 from camac_dra.cli.options import CLUSTER, CONFIG, JSON_OUTPUT, POLICY, TRUST
-from camac_dra.cli.output import current_command, training_entry
+from camac_dra.cli.output import current_command, print_sentences, training_entry
 from camac_dra.cli.session import cluster_address, prepare_session, resolve_checkpoint_and_config
 from camac_dra.utils.command_line import SETTINGS_HELP, Command, option, output_option
 from camac_dra.utils.errors import ConfigurationError, check_integer
@@ -150,7 +149,7 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     if args.schedule is not None:
         _save_schedules(result, args.schedule)
     if has_learned:
-        print(fill(ONLINE_LEARNING_CAVEAT, 80, initial_indent="Note:".ljust(13), subsequent_indent=" " * 13))
+        print_sentences("Note:", [ONLINE_LEARNING_CAVEAT])
     if isinstance(policy, RecordedPolicy):
         FileHandler.save(policy.trajectories(), args.record)
     if args.json is not None:

@@ -15,7 +15,7 @@ from gymnasium import spaces
 from camac_dra import run
 from camac_dra.cli.data import print_data_notes, with_data
 from camac_dra.coordination import Agent
-from camac_dra.deployment.runtime.shop_fallback import fallback_rule
+from camac_dra.deployment.runtime.deployment import fallback_rule
 from camac_dra.environment import Constraints, Dynamics, Environment, ResourcePool, Topology
 from camac_dra.environment.dynamics_api import make_room_for_data
 from camac_dra.environment.heuristic import Heuristic

@@ -12,9 +12,13 @@ from camac_dra.coordination.plant import SimulatedPlant
 from camac_dra.deployment.runtime.allocation_host import AgentHost
 from camac_dra.deployment.runtime.broadcast_exchange import BROADCASTS, BroadcastExchange
 from camac_dra.deployment.runtime.decision import AGENTS, BASELINE, DEAD, OUTDATED, Decision, DecisionInputs
-from camac_dra.deployment.runtime.deployment import Deployment, Options
+from camac_dra.deployment.runtime.deployment import (
+    Deployment,
+    Options,
+    decide_incomplete_auctions,
+    fallback_rule,
+)
 from camac_dra.deployment.runtime.host import HostSpec
-from camac_dra.deployment.runtime.shop_fallback import decide_incomplete_auctions, fallback_rule
 from camac_dra.environment.dynamics_api import fit_to_data
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.training.evaluation.episodes import evaluate

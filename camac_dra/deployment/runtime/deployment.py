@@ -18,13 +18,12 @@ from camac_dra.coordination.agreement import OBJECTIVES, agreement_for
 from camac_dra.coordination.plant import Effect, Plant, PlantState, SimulatedPlant
 from camac_dra.deployment.learning.store import LearningStore
 from camac_dra.deployment.runtime.allocation_host import AgentHost
-from camac_dra.deployment.runtime.decision import ABSENT, BASELINE, Decision, merge_answers
+from camac_dra.deployment.runtime.decision import ABSENT, AGENTS, BASELINE, Decision, merge_answers
 from camac_dra.deployment.runtime.host import BatchPolicy
 from camac_dra.deployment.runtime.ledger import COLUMNS, DecisionRecord, shortfalls_for
 from camac_dra.deployment.runtime.loop import DecisionLoop, Options
 from camac_dra.deployment.runtime.plant_thread import PlantThread
 from camac_dra.deployment.runtime.ray_metrics import DecisionMetrics
-from camac_dra.deployment.runtime.shop_fallback import decide_incomplete_auctions, fallback_rule
 from camac_dra.deployment.runtime.telemetry import Summary, Telemetry
 from camac_dra.environment.agreement import AgreementContext
 from camac_dra.environment.allocation.market import PRICES, clear_market
@@ -324,6 +323,38 @@ def _reads_own_rows(policy: BatchPolicy | None) -> bool:
     if not isinstance(policy, JointPolicy) or policy.audience != "neighbours":
         return False
     return getattr(policy.decider(), "reads_own_row", False)
+
+
+def fallback_rule(env: VectorEnvironment) -> Heuristic | None:
+    """Return the first of the `Dynamics.fallback_rules` that suits the problem, if it holds auctions.
+
+    In a subclass whose ``heuristics`` lack those rules, the first one that is no planner stands in.
+    """
+    scenario = env.dynamics
+    if not (scenario.fallback_rules and env.config.has_auctions):
+        return None
+    for rule in (*scenario.fallback_rules, *scenario.heuristics):
+        if rule in scenario.heuristics and not rule.central and rule.lacks(env.config) is None:
+            return rule()
+    return None
+
+
+def decide_incomplete_auctions(decision: Decision, rule: Heuristic, env: VectorEnvironment) -> bool:
+    """Replace all bids of each auction that lacks one by the ``rule``'s. The other auctions keep theirs.
+
+    Call it in every step. A bid from the previous step counts as missing: it was meant for another auction.
+    Returns whether any auction lacked a bid.
+    """
+    if env.state.time == 0:
+        rule.begin(env)
+    is_invited = env.state.offer.most[0] > 0.0  # (N, R)
+    is_invited &= env.present[0, :, None]
+    has_answered = decision.sources == AGENTS  # (N,)
+    is_incomplete = is_invited[~has_answered].any(axis=0)  # (R,)
+    if is_incomplete.any():
+        decision.requests[:, is_incomplete] = rule.requests(env)[0][:, is_incomplete]
+        decision.sources[has_answered & is_invited[:, is_incomplete].any(axis=1)] = BASELINE
+    return bool(is_incomplete.any())
 
 
 def _warn_of_many_neighbours(env: VectorEnvironment) -> None:

@@ -226,9 +226,7 @@ def deploy_advice(verdict: Verdict | None) -> list[str]:
 
 def ranking_heading(verdict: Verdict | None) -> str:
     """Return the heading of a report's table of all policies."""
-    if verdict is None:
-        return "Results by policy"
-    return f"The result is {verdict.phrase}"
+    return "Results by policy" if verdict is None else f"The result is {verdict.phrase}"
 
 
 def margin_of_error(samples: np.ndarray, level: float = LEVEL) -> float | None:

@@ -245,11 +245,6 @@ def _shown_share(row: Row) -> float | None:
     return row.share_of_oracle if row.score_metric == EFFICIENCY else None
 
 
-def _shown_result(row: Row) -> float:
-    share = _shown_share(row)
-    return row.result if share is None else share
-
-
 def format_result(row: Row) -> str:
     """Format a policy's share of the optimum or, without one, its deciding metric."""
     share = _shown_share(row)
@@ -281,13 +276,9 @@ def _format_row(row: Row) -> list[str]:
     first = [label, _DECISION_LABELS.get(row.decides, row.decides), result]
     if row.figures:
         return first + [f"{measures[name]:.4g}" for name in _other_figures(row)]
-    return [*first, *_format_shares(measures), f"{measures['waited']:.1f}", f"{measures['jain']:.2f}"]
-
-
-def _format_shares(measures: Mapping[str, float]) -> list[str]:
-    """Format the served, lost and waiting percentages of the demand, rounded to add up to 100."""
     _, lost, waiting = (round(100 * share) for share in _demand_shares(measures))
-    return [f"{share} %" for share in (100 - lost - waiting, lost, waiting)]
+    shares = [f"{share} %" for share in (100 - lost - waiting, lost, waiting)]  # they add up to 100
+    return [*first, *shares, f"{measures['waited']:.1f}", f"{measures['jain']:.2f}"]
 
 
 def _demand_shares(measures: Mapping[str, float]) -> tuple[float, float, float]:
@@ -470,7 +461,7 @@ def _ranking_section(comparison: Comparison, evaluated: Row) -> PageSection:
             {row.name: row.description or "the learned policy" for row, _ in rows},
             [
                 make_dot_entry(
-                    _shown_result(row),
+                    row.result if (share := _shown_share(row)) is None else share,
                     (row.interval.low, row.interval.high) if row.interval and comparison.has_shares else (),
                     is_main_series=row is evaluated,
                 )

@@ -88,7 +88,7 @@ class ScheduleComparison(Comparison):
     def evaluation(self) -> dict[str, Any]:
         """Add the gap and the deciding metric to the ``evaluation`` section of ``metrics.json``."""
         return super().evaluation() | {
-            "gap": _gap(self.subject),
+            "gap": self.subject.measures["gap"],
             "gap_reference": self.gap_reference,
             self.subject.score_metric.key: self.subject.result,
         }
@@ -190,7 +190,7 @@ class ScheduleComparison(Comparison):
         if not self._gap_decides:
             metric = "mean " * (self.num_episodes > 1) + self.subject.score_metric.label
             return f"{subject} with a {metric} of {_format_result(self.subject)}."
-        gap = _gap(self.subject)
+        gap = self.subject.measures["gap"]
         side = "below" if round(gap, 4) < 0.0 else "above"
         reference = _REFERENCES[self.gap_reference][1] + " for the planned times" * bool(self.sigma)
         answer = f"{subject} {100.0 * abs(gap):.1f} % {side} {reference}."
@@ -205,15 +205,11 @@ class ScheduleComparison(Comparison):
         if self.is_history:
             yield "The intervals cover only this one history, and not other periods."
         uses_bound = self._gap_decides and self.gap_reference != "best_known"
-        if uses_bound and min(map(_gap, self.rows.values())) > NEGLIGIBLE_SHARE:
+        if uses_bound and min(row.measures["gap"] for row in self.rows.values()) > NEGLIGIBLE_SHARE:
             yield "Even an optimal schedule may end well above the lower bound."
         if self.sigma:
             yield f"Times are random (sigma {self.sigma:g}, seed {self.seed}); --seed draws others."
         yield from remarks(self)
-
-
-def _gap(row: Row) -> float:
-    return row.measures["gap"]
 
 
 def _kind(row: Row) -> str:

@@ -167,7 +167,9 @@ class AllocationTask(Task):
                 begin_stage(LEARNING)
                 dispatch()
                 try:
-                    results.append(replace(self._evaluate_within(seconds / 2, learning), name=LEARNING))
+                    with time_limit(seconds / 2):
+                        check_time_left()
+                        results.append(replace(evaluate_held_out(learning, self.config), name=LEARNING))
                 except OutOfTimeError as error:
                     left_out[LEARNING] = str(error)
             baselines = planned()
@@ -226,11 +228,6 @@ class AllocationTask(Task):
                 "them pursue it, reward it."
             )
         return caveats
-
-    def _evaluate_within(self, seconds: float, policy: RequestPolicy) -> EvaluationResult:
-        with time_limit(seconds):
-            check_time_left()
-            return evaluate_held_out(policy, self.config)
 
     def _plan_control[T](self, policy: RequestPolicy, job: Callable[[], T]) -> Planned[T]:
         """Plan the ``job`` of untrained agents, whose result is needed later than the trained agents'."""
