@@ -160,7 +160,7 @@ def test_deploy_starts_one_process_per_core_and_shows_progress(trained, tmp_path
     assert run.main(["deploy", "--checkpoint", str(trained), "--steps", "1", "--log", str(tmp_path)]) == 0
     captured = "".join(capsys.readouterr())
     assert "Starting 3 agents in 2 processes" in captured
-    assert "0 of 2 processes are up" in captured
+    assert re.search(r"0 of 2 processes are up after \d+ s", captured)
 
 
 @pytest.mark.slow

@@ -116,7 +116,7 @@ class Fleet:
         max_concurrent = max(_MIN_CONCURRENT_STARTS, 2 * usable_cores())
         waiting = list(range(len(self._processes)))
         starting = set[int]()
-        reported = progressed = time.monotonic()
+        began = reported = progressed = time.monotonic()
         while waiting or starting:
             while waiting and len(starting) < max_concurrent:
                 starting.add(waiting[0])
@@ -134,8 +134,8 @@ class Fleet:
                 self._processes[calls[call]].call = None
                 starting.discard(calls[call])
             if now - reported >= _PROGRESS_SECONDS:
-                reported = now
-                self._say(f"{len(self) - len(waiting) - len(starting)} of {len(self)} processes are up")
+                reported, num_up = now, len(self) - len(waiting) - len(starting)
+                self._say(f"{num_up} of {len(self)} processes are up after {now - began:.0f} s")
 
     def __len__(self) -> int:
         return len(self._processes)
