@@ -136,10 +136,7 @@ def are_different_metrics(columns: Sequence[Column]) -> bool:
 
 
 def joined(one: Column, other: Column) -> tuple[Column, dict[str, tuple[str, str]]]:
-    """Combine two columns into one whose cells have the form "a / b".
-
-    Also return a mapping from each combined cell to its two parts.
-    """
+    """Return one column with cells such as "a / b", and the two parts of each such cell."""
     both = one.codes.astype(np.int64) * other.distinct + other.codes
     pairs, codes = np.unique(np.where((one.codes < 0) | (other.codes < 0), -1, both), return_inverse=True)
     codes = codes - int(pairs[0] < 0)

@@ -83,11 +83,7 @@ class Demand:
 
     @property
     def has_gaps(self) -> bool:
-        """Whether the source table appears to be missing data for some time steps.
-
-        This is true if a small share of the steps have no rows in the table. If many steps have no rows,
-        those steps are taken to be idle time rather than missing data, and the result is false.
-        """
+        """Whether a small share of the steps have no rows. Many such steps are idle time, not lost data."""
         return bool(self.gaps.any() and self.gaps.mean() <= _MAX_GAP_SHARE)
 
     @property
@@ -97,10 +93,7 @@ class Demand:
 
     @property
     def period(self) -> tuple[str, str]:
-        """The time labels of the first and the last step.
-
-        If the steps are months, each label gives the year and the month, as in 2024-03.
-        """
+        """The time labels of the first and the last step. Months are labelled as in 2024-03."""
         first = self.times[0]
         last = self.times[-1]
         if self.first_month is None:

@@ -93,8 +93,7 @@ def _steps_without_ids(name: str, columns: Sequence[Column]) -> np.ndarray:
 def _check_one_row_per_job(name: str, ids: Column) -> None:
     """Raise `TraceError` if a Slurm log lists only job steps, such as 4000.batch, and not their parent jobs.
 
-    A dot in an id does not always indicate a job step. In HTCondor, for example, 4000.1 is a whole job. A log
-    is therefore accepted if all of its ids could belong to whole jobs.
+    In HTCondor, 4000.1 is a whole job, so a log is accepted if all of its ids could belong to whole jobs.
     """
     jobs = {text.partition(".")[0] for text in ids.texts.to_pylist()}
     if _matches(ids, _NAMED_STEP).any() and len(jobs) < ids.distinct:
@@ -107,11 +106,7 @@ def _check_one_row_per_job(name: str, ids: Column) -> None:
 def _add_truncated_steps(
     name: str, columns: Sequence[Column], ids: Column, steps: np.ndarray, cut: np.ndarray
 ) -> np.ndarray:
-    """Return a mask (J,) of all job steps, including the job steps whose id was truncated.
-
-    ``steps`` (J,) marks the job steps that were already found. ``cut`` (J,) marks the rows whose id was
-    truncated so much that the dot, as in 4000.batch, is missing.
-    """
+    """Add to the known ``steps`` (J,) those among the rows whose id is ``cut`` (J,) before its dot."""
     fields = {column.name.casefold(): column for column in columns if column.kind is not Kind.NOTHING}
     if "jobname" in fields:
         steps = steps | (cut & _matches(fields["jobname"], f"^{_NAMES}$"))
@@ -133,16 +128,10 @@ def _add_truncated_steps(
 def _classify_by_times(
     fields: dict[str, Column], ids: Column, steps: np.ndarray, cut: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """Tell Slurm job steps from jobs by their submit, start and end times, when their ids are truncated.
+    """Return masks (J,) of job steps, of rows with the times of the job above, and of unclear rows.
 
-    A job step can be recognized by two properties. It runs between the start and the end of the job listed
-    above it, and it starts as soon as it is submitted.
-
-    Return three masks (J,):
-
-    1. Rows that are certainly job steps.
-    2. Rows with the same start and end as the job above them, which could be either job steps or jobs.
-    3. Other rows that cannot be classified.
+    A job step runs within the job above it, and starts as soon as it is submitted. A row with that job's
+    start and end could be either a step or a job.
     """
     submit, start, end = (_seconds(fields.get(field), len(cut)) for field in ("submit", "start", "end"))
     if "end" not in fields:

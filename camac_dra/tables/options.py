@@ -94,10 +94,7 @@ class RoleOverrides:
 
     @property
     def others(self) -> set[str]:
-        """The columns selected by ``--kind`` and ``--quotas``.
-
-        A column is omitted if it is also the agent, resource or amount column.
-        """
+        """The columns of ``--kind`` and ``--quotas`` that are not also the agent, resource or amount."""
         return {*filter(None, (self.kind, self.quota))} - {self.agent, self.resource, *self.amounts}
 
 

@@ -89,10 +89,7 @@ class Trace:
             yield part
 
     def warn(self, message: str, rows: Any = None) -> None:
-        """Log a warning about the file, unless the same warning was already logged.
-
-        If the mask ``rows`` (J,) is given, the warning includes the line number of the first marked row.
-        """
+        """Log a warning about the file once, with the first line that is marked in ``rows`` (J,), if any."""
         warn_once(f"{self._place(rows)}: {message}")
 
     def doubt(self, message: str, rows: Any = None) -> None:
@@ -120,10 +117,7 @@ class Trace:
                 rest = rest[len(cells) :]
 
     def text(self, column: str, optional: bool = False) -> pd.CategoricalIndex:
-        """Return a column (J,) as categorical text, with the categories sorted.
-
-        Empty cells are an error unless ``optional`` is true.
-        """
+        """Return a column (J,) as text with sorted categories. Only ``optional`` cells may be empty."""
         names: dict[str, int] = {}
 
         def convert(cells: pd.Series) -> np.ndarray:
@@ -160,10 +154,7 @@ class Trace:
         return self._convert_column(column, convert, np.int32)
 
     def numbers(self, column: str, least: float = 0.0, optional: bool = False) -> np.ndarray:
-        """Return a column (J,) of finite numbers that are at least ``least``.
-
-        If ``optional`` is true, empty cells become NaN.
-        """
+        """Return a column (J,) of finite numbers from ``least`` up. Empty ``optional`` cells become NaN."""
         rule = "must be a finite number" + ", zero or more" * (least == 0.0)
 
         def convert(cells: pd.Series) -> np.ndarray:
@@ -177,10 +168,7 @@ class Trace:
         return self._convert_column(column, convert, np.float64)
 
     def moments(self, column: str) -> pd.Series:
-        """Return a time column (J,), which may hold either plain numbers or timestamps.
-
-        Timestamps are converted to the UTC offset of the first row.
-        """
+        """Return a column (J,) of plain numbers, or of timestamps in the UTC offset of the first row."""
         first = self._first[self.columns.index(column)]
         if re.fullmatch(decimals.NUMBER, first):
             return pd.Series(self.numbers(column, -np.inf))
@@ -314,10 +302,7 @@ class Trace:
 
 
 def parse_utc_offsets(times: pd.Series) -> np.ndarray:
-    """Parse the UTC offset at the end of each timestamp, such as Z or -07:00, into seconds (J,).
-
-    The result is NaN for a timestamp without an offset.
-    """
+    """Return the UTC offset that ends each timestamp, such as Z or -07:00, in seconds (J,), or NaN."""
     codes, ends = pd.factorize(times.str.slice(_DATE_LENGTH).str.slice(-6))  # few are different
     return np.array([_utc_offset(end) for end in ends.tolist()], float)[codes]
 

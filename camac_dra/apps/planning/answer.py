@@ -91,10 +91,9 @@ class ResourcePlan:
 
     @property
     def compared_weeks(self) -> int:
-        """The number of weeks in each of the two periods that `trend` compares.
+        """The number of weeks at each end of the table that `trend` compares.
 
-        The periods lie at the start and at the end of the demand table. Each covers a quarter of the table,
-        but at least one week. The result is 0 if the table is shorter than two weeks.
+        That is a quarter of the table, but at least one week, or 0 if it is shorter than two weeks.
         """
         weeks = len(self._totals) // self.work.steps_in_week
         return max(weeks // 4, int(weeks >= 2))
@@ -107,10 +106,7 @@ class ResourcePlan:
 
     @cached_property
     def _totals(self) -> np.ndarray:
-        """The total demand in each step, starting at the first step with any demand.
-
-        All the work of a job is attributed to the step in which the job was submitted.
-        """
+        """The total demand in each step, from the first with any. A job's work counts at its submission."""
         if isinstance(self.simulator, WholeJobs):
             jobs = self.simulator.jobs
             return np.bincount((jobs.submit // jobs.step).astype(int), jobs.work)

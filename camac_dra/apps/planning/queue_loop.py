@@ -174,11 +174,7 @@ def _load_level(queues: np.ndarray, busy: np.ndarray, loads: np.ndarray, units: 
 
 @inlined
 def _serve_from_quotas(
-    queues: np.ndarray,
-    busy: np.ndarray,
-    newest: np.ndarray,
-    ago: np.ndarray,
-    cumulative: np.ndarray,
+    queues: np.ndarray, busy: np.ndarray, newest: np.ndarray, ago: np.ndarray, cumulative: np.ndarray
 ) -> float:
     """Serve each team from its quota; return the capacity used, excluding that for overdue work."""
     used = 0.0

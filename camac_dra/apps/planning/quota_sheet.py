@@ -96,11 +96,7 @@ def arrange_by_team(path: Path, cells: Cells, teams: Sequence[str]) -> QuotaShee
 
 
 def _transposed(sheet: QuotaSheet, names: list[str], teams: Sequence[str], *, skip: bool) -> QuotaSheet:
-    """Convert a sheet that has one column per team to a sheet that has one row per team.
-
-    ``skip`` is true if the team names are in the first data row rather than in the headings. That row is
-    then left out of the data.
-    """
+    """Turn a column per team into a row per team. ``skip`` omits a first row that holds their names."""
     columns = [texts[skip:] for _, texts in sheet.fields]
     labelled = names[0] not in teams and sheet.parse(names[0], columns[0]).kind is not Kind.NUMBER
     headings = columns[0] if labelled else ["units"] * len(columns[0])

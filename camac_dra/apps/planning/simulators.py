@@ -172,11 +172,7 @@ Simulator = PausableWork | WholeJobs
 
 
 def service_level(simulator: Simulator, in_time: float) -> ServiceLevel:
-    """Return the service level that a capacity must meet.
-
-    ``in_time`` per cent of the work must be on time. A team's mean wait may exceed its wait under the current
-    quotas by at most the simulator's ``extra_wait``.
-    """
+    """Require ``in_time`` per cent on time, and mean waits at most ``extra_wait`` above today's."""
     return ServiceLevel(in_time / 100.0, simulator.current_outcome.mean_waits[0] + simulator.extra_wait)
 
 

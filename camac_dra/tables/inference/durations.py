@@ -32,13 +32,10 @@ _RAW_LIMIT = "timelimitraw"  # sacct(1): in minutes
 
 
 def infer_durations(roles: Roles, table: Table) -> tuple[np.ndarray | None, Sequence[str]]:
-    """Return the duration of each row (J,), and the names of the columns that the durations came from.
+    """Return each row's duration (J,) in the unit of the times, and the names of its source columns.
 
-    The durations are in the same unit as the rows' times.
-
-    Rows that record a consumed amount, such as kWh, normally get no durations, and None is returned in their
-    place. There are two exceptions: each row covers a period of use, such as one charge of an electric
-    vehicle, or the user has named a column of end times.
+    Rows of a consumed amount, such as kWh, get None, unless each covers a period of use, such as one charge
+    of an electric vehicle, or the user has named a column of end times.
     """
     when = roles.when
     if not (are_held(roles) or roles.sessions):
@@ -103,10 +100,7 @@ def _may_not_be_seconds(durations: np.ndarray) -> bool:
 def time_limit(
     roles: Roles, columns: Sequence[Column], durations: np.ndarray, used: Sequence[str]
 ) -> Column | None:
-    """Return the column of job time limits, or None if the table has none.
-
-    A column qualifies only if most of the jobs' ``durations`` (J,) are within its limits.
-    """
+    """Return the column of time limits that most of the jobs' ``durations`` (J,) are within, or None."""
     ran = np.isfinite(durations) & (durations > 0.0)
     for column in columns:
         if column.name in used or not _names_time_limit(column):
@@ -137,10 +131,7 @@ def names_held_units(roles: Roles) -> bool:
 
 
 def are_jobs(roles: Roles, durations: np.ndarray | None, end: Sequence[str]) -> bool:
-    """Return whether the rows are jobs or sessions, given the result of `infer_durations`.
-
-    Jobs that come at regular intervals resemble readings, and only their durations tell them apart.
-    """
+    """Return whether rows are jobs or sessions. At regular intervals, only their durations show it."""
     if durations is None:
         return False
     if not roles.readings or roles.how == "held":
@@ -175,10 +166,7 @@ def _is_held(column: Column) -> bool:
 
 
 def in_seconds(column: Column, default_unit: float) -> np.ndarray:
-    """Return a column's durations (J,) in seconds.
-
-    Plain numbers are read in the unit that the heading names, or in ``default_unit`` if it names none.
-    """
+    """Return durations (J,) in seconds. Plain numbers have the heading's unit, or ``default_unit``."""
     if column.name.casefold() == _RAW_LIMIT:
         default_unit = 60.0
     if column.kind is Kind.CLOCK and re.fullmatch(_SLURM_LENGTH, column.name):

@@ -84,8 +84,7 @@ def _to_strings(values: pa.Array) -> pa.Array:
 def _iso_texts(stamps: pa.Array) -> pa.Array:
     """Format timestamps in ISO 8601 to the microsecond, with the UTC offset if they have a time zone.
 
-    Arrow's ``strftime`` is avoided because it needs a time zone database, even for UTC. That database may be
-    missing on Windows.
+    Arrow's ``strftime`` needs a time zone database even for UTC, which may be missing on Windows.
     """
     times = stamps.cast(pa.timestamp("us"), safe=False)
     suffixes = ""
@@ -157,11 +156,7 @@ def _text(value: Any) -> str:
 
 
 def from_workload(name: str, text: bytes) -> pa.Table | None:
-    """Parse a cluster's job log into a table of jobs.
-
-    The supported formats are the Standard Workload Format, Grid Engine and PBS. Return None for a file in any
-    other format.
-    """
+    """Return the jobs in a log of Grid Engine, PBS or the Standard Workload Format, or else None."""
     if re.match(_PBS_RECORD, text):
         return _from_pbs(name, text)
     commented = re.match(rb"\s*;", text) and re.search(_SWF_LINE, text[: 2**20], re.MULTILINE)
@@ -192,9 +187,8 @@ def _from_swf(text: bytes) -> pa.Table:
 def _one_row_per_job(lines: pd.DataFrame) -> pd.DataFrame:
     """Reduce a Standard Workload Format log to one row per job.
 
-    A preempted job has one line for each partial run. If the job also has a summary line, as in
-    ``Preemption: Double`` logs, only the summary line is kept. If it has no summary line, as in
-    ``Preemption: Yes`` logs, its partial runs are merged into one row.
+    A preempted job has a line for each partial run. Its summary line (``Preemption: Double``) replaces them.
+    Without one (``Preemption: Yes``), they are merged.
     """
     partial = lines["status"].isin(_SWF_PARTIAL)
     summaries = lines[~partial]
@@ -205,10 +199,7 @@ def _one_row_per_job(lines: pd.DataFrame) -> pd.DataFrame:
 
 
 def _utc_dates(seconds: pd.Series) -> pd.Series:
-    """Format Unix times in ISO 8601.
-
-    Left as plain numbers, Unix times before the year 2000 would not be recognized as dates.
-    """
+    """Format Unix times in ISO 8601, since those before the year 2000 would not be recognized as dates."""
     known = seconds.between(0, _YEAR_2100)
     stamps = (seconds.where(known, 0) * 1000).round().to_numpy(np.int64).astype("datetime64[ms]")
     return pd.Series(np.datetime_as_string(stamps, timezone="UTC"), seconds.index).where(known)

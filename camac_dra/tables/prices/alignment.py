@@ -280,10 +280,9 @@ def _as_tariff(table: PriceTable, zone: tzinfo | None) -> PriceTable:
 
 
 def _dated_cycle(series: PriceSeries) -> float | None:
-    """Detect a dated price series that covers exactly one day or one week, and return that period in seconds.
+    """Return the seconds of the one day or week that a dated series covers, or None for any other period.
 
-    Return None if the series covers any other period. A final row that only marks the end of the period is
-    ignored. For example, 25 hourly prices from midnight to midnight count as one day.
+    A final row may only mark the end: 25 hourly prices from midnight to midnight count as one day.
     """
     first = series.starts[0]
     last = series.starts[-1] - first
@@ -341,10 +340,7 @@ def _longest_gap(covered: np.ndarray) -> tuple[int, int]:
 
 
 def _check_coverage(covered: np.ndarray, demand: Demand, name: str, period: str, notes: list[str]) -> None:
-    """Add notes about the steps without a price, or raise `TraceError` if there are too many such steps.
-
-    ``covered`` (T,) is the fraction of each step that has a price.
-    """
+    """Note the steps without a price, given their priced shares (T,), or raise `TraceError` for too many."""
     missing = 1.0 - covered.mean()
     first, length = _longest_gap(covered)
     start = _format_time(demand.times[first if length else int(covered.argmin())])

@@ -116,11 +116,7 @@ def select_node(table: Table, node: str) -> Table:
 def assign_price_columns(
     table: Table, numbers: Sequence[Column], resources: Sequence[str]
 ) -> list[tuple[Column, list[str], np.ndarray]]:
-    """Decide which column holds the price of each resource.
-
-    Return a list of tuples. Each has a column, the resources whose price is in that column, and a mask (J,)
-    of the rows that apply to those resources.
-    """
+    """Return each price column, the resources whose price it holds, and a mask (J,) of their rows."""
     for column in (one for one in table.columns if one.kind is Kind.NAME):
         codes = {name.casefold(): code for code, name in enumerate(column.names())}
         if named := [name for name in resources if name.casefold() in codes]:

@@ -128,11 +128,7 @@ def _range_durations(starts: np.ndarray, ends: np.ndarray) -> np.ndarray:
 
 
 def _check_rows(table: Table, unread: np.ndarray, form: str, column: Column) -> None:
-    """Add a doubt if a row has no valid time but contains a number that could be a price.
-
-    ``unread`` (J,) marks the rows without a valid time. If such a row were skipped, the previous price would
-    silently stay in effect.
-    """
+    """Doubt the rows (J,) with a price but an ``unread`` time, where the previous price would persist."""
     numbers = [np.isfinite(one.rows()) for one in table.columns if one.kind is Kind.NUMBER]
     table.leave_out(unread & np.any(numbers, axis=0), f"no {form} in", column, most=0.0)
 

@@ -23,11 +23,8 @@ _FORWARD = "Clocks went forward on {}: the hour from {} is missing, so it is int
 def remove_clock_shifts(times: np.ndarray) -> np.ndarray | None:
     """Undo daylight saving shifts in times (J,) given in seconds; return None if there are no such shifts.
 
-    This is needed if steps last several hours or days. For example, daily readings at 00:00 local time may
-    move to 01:00 after the clocks change. This function moves them back to 00:00.
-
-    Steps of an hour or less are not shifted in this way. Instead, one hour is repeated or skipped, which
-    `even_out_clock_changes` repairs.
+    Daily readings at 00:00 may move to 01:00 after the clocks change, and are moved back. With steps of an
+    hour or less, one hour is repeated or skipped instead, which `even_out_clock_changes` repairs.
     """
     seen = np.unique(times)
     gaps = np.diff(seen)

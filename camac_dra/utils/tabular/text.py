@@ -127,10 +127,7 @@ def head_of(text: bytes) -> str:
 
 
 def _decompress(path: Path, file: gzip.GzipFile, max_bytes: int) -> Iterator[bytes]:
-    """Yield decompressed chunks, and raise `TraceError` if their total size exceeds ``max_bytes``.
-
-    The limit is needed because a small compressed file can expand to any size.
-    """
+    """Yield decompressed chunks, and raise `TraceError` beyond ``max_bytes``, as for a zip bomb."""
     try:
         while chunk := file.read(_CHUNK):
             if file.tell() > max_bytes:

@@ -37,13 +37,7 @@ def is_workbook(raw: bytes) -> bool:
 
 
 def sheet_names(name: str, raw: bytes) -> list[str]:
-    """Return the names of a workbook's sheets, in order.
-
-    The arguments have the same meaning as in `sheet_as_text`.
-
-    Raises:
-        TraceError: the file is damaged, or is too large when unpacked.
-    """
+    """Return a workbook's sheet names in order. The arguments and errors are as in `sheet_as_text`."""
     with _open_workbook(name, raw, MAX_BYTES) as book:
         return book.sheet_names
 
