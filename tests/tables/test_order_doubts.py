@@ -544,3 +544,34 @@ def test_places_never_merge_with_other_machines_or_pass_the_limit():
         read("order,machine,time,places\nA,oven,1,2\nB,oven,1,\nC,oven #2,1,")
     with pytest.raises(TraceError, match="250,000 operations, counting each alternative"):
         read("order,machine,time,places\n" + "\n".join(f"{order},yard,1,1e9" for order in range(500)))
+
+
+@pytest.mark.parametrize(
+    ("row", "fault"),
+    [
+        ("A,M1/M2,3/4/5,", "must be one value, or one for each machine"),
+        ("A,M1|2|3,3,", "must give each name in full"),
+        ("A,M1|M1,3,", "must be listed only once"),
+        ("Total,,3,", "must not be a total"),
+    ],
+)
+def test_a_malformed_row_hides_no_later_doubt(row, fault):
+    text = f"Job,Machine,Minutes,Weight,Due\nB,M1,5,900,60\nC,M2,7,12,90\nA,M2,1,,\n{row},"
+    first, second = refusal(text).splitlines()
+    assert fault in first
+    assert "may be a mass" in second
+
+
+def test_a_missing_time_column_hides_no_later_doubt():
+    text = "Job,Machine,Weight,Due\nA,a,900,2025-03-04\nB,b,12,2025-03-05"
+    header, start, weight = refusal(text).splitlines()
+    assert "the header must contain time" in header
+    assert "--now" in start
+    assert "may be a mass" in weight
+
+
+def test_mixed_date_formats_hide_no_later_doubt():
+    text = "Job,Machine,Minutes,Weight,Due\nA,a,1,900,25/03/2025\nB,b,2,12,03/26/2025"
+    dates, weight = refusal(text, now="2025-03-03").splitlines()
+    assert "day and month in the same sequence" in dates
+    assert "may be a mass" in weight

@@ -43,7 +43,7 @@ def clear_placeholders(table: OrderTable, role: str) -> None:
     is_placeholder = cells.str.match(_PLACEHOLDER)
     if role == "unavailable_until":
         rule = "must say when the machine is back (if it never is, remove it from the routes)"
-        table.refuse(is_placeholder & cells.str.contains("9999"), role, rule)
+        table.fault(is_placeholder & cells.str.contains("9999"), role, rule)
     if is_placeholder.any():
         table.note(f"{table.example(role, is_placeholder)} is read as no {role} date.", is_placeholder)
         table.replace_cells(table.cells.assign(**{role: cells.mask(is_placeholder, "")}))

@@ -62,12 +62,11 @@ def read_durations(tables: Mapping[str, OrderTable], has_dates: bool) -> tuple[d
         is_bare = np.isnan(units) & (np.abs(values) > 0.0)
         if np.isnan(default):
             reason = f"{shown(table.headings[stated[0]])} has units" if stated else "there are dates"
-            with table.deferring():
-                tables[role].refuse(is_bare, role, f"needs a unit, because {reason} ({PASS_TIME_UNIT})")
+            tables[role].fault(is_bare, role, f"needs a unit, because {reason} ({PASS_TIME_UNIT})")
         used = np.nan_to_num(units, nan=default if np.isfinite(default) else unit)
         if table.options.hours is not None:
             in_days = (used >= SECONDS["d"]) | tables[role].cells[role].str.fullmatch(_SPELT_DAYS)
-            tables[role].refuse(in_days & (np.abs(values) > 0.0), role, _DAYS_RULE)
+            tables[role].fault(in_days & (np.abs(values) > 0.0), role, _DAYS_RULE)
         if (used[is_number] != unit).any() or (is_bare.any() and stated):
             names = " and ".join(_NAMES[each] for each in np.unique(used[is_number]))
             table.note(f"The numbers in {shown(table.headings[role])} are read as {names}.")
@@ -135,8 +134,7 @@ def _parse(table: OrderTable, role: str, row_units: np.ndarray | float) -> tuple
     is_omitted = (table.cells[role] == "") & (role != "time")
     number = "a finite number" if is_signed else "a finite number, zero or more,"
     other = "a duration such as 1:30" if role in ("time", "setup") else "a date such as 2024-03-01"
-    with table.deferring():
-        table.refuse(~(is_valid | is_omitted), role, f"must be {number} or {other}")
+    table.fault(~(is_valid | is_omitted), role, f"must be {number} or {other}")
     return values, units, is_number
 
 

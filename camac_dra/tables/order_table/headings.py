@@ -140,7 +140,7 @@ def match_columns(place: str, headings: Sequence[str], options: ReadOptions, hin
     Of several or unusual candidates, the first is taken, so that the refusal can list the other doubts too.
 
     Raises:
-        TraceError: a required or named column is missing.
+        TraceError: the column of orders or machines, or a named one, is missing.
     """
     named = dict(options.columns)
     taken = {role: _find(place, headings, role, heading) for role, heading in named.items() if heading}
@@ -168,7 +168,7 @@ def match_columns(place: str, headings: Sequence[str], options: ReadOptions, hin
         )
         taken |= likely
     matching.guesses = [f"{place}: the header must contain {guess}{hint}" for guess in matching.guesses]
-    refuse_doubts(matching.guesses if options.live or not taken.keys() >= set(REQUIRED) else ())
+    refuse_doubts(matching.guesses if options.live or not taken.keys() >= {"order", "machine"} else ())
     matching.rivals = {index: role for index, role in rivals.items() if index not in taken.values()}
     return matching
 

@@ -22,11 +22,7 @@ _BRACKETS = re.compile(r"\[[^\[\]]+\]|\{[^{}]+\}|\([^()]+\)")
 
 
 def expand_lists(table: OrderTable) -> np.ndarray:
-    """Give each listed machine a row of ``table``, and return each row's former index (O,).
-
-    Raises:
-        TraceError: a list of times does not fit its machines, or the scenario has no choice of machines.
-    """
+    """Give each listed machine a row of ``table``, and return each row's former index (O,)."""
     cells = table.cells["machine"].tolist()
     separators = _find_separators(table)
     if not separators:
@@ -36,11 +32,11 @@ def expand_lists(table: OrderTable) -> np.ndarray:
     counts = np.array([len(names) for names in machines])
     if table.options.plain:
         rule = f"must be a single machine in this scenario (for alternative machines, {USE_ORDER_BOOK})"
-        table.refuse(counts > 1, "machine", rule)
+        table.fault(counts > 1, "machine", rule)
         return np.arange(len(cells))
     check_rows(table.path, counts.sum())
     is_short = [_is_abbreviated(names) for names in machines]
-    table.refuse(is_short, "machine", "must give each name in full, as in M1|M2")
+    table.fault(is_short, "machine", "must give each name in full, as in M1|M2")
     _describe_lists(table, counts > 1)
     columns = {"machine": list(chain.from_iterable(machines))}
     alone = {names[0] for names in machines if len(names) == 1}.union(table.machine_cells["machine"])
@@ -152,13 +148,13 @@ def _expand_times(table: OrderTable, role: str, separators: list[str], counts: n
     has_comma = (cells.str.fullmatch(NUMBER) & cells.str.contains(",")).to_numpy()
     is_split = has_comma & (np.array(separators) == ",")
     if table.separator != "," or (has_comma & ~is_split).any():
-        table.refuse(is_split, role, "could be one number or a list (separate the machines with |)")
+        table.fault(is_split, role, "could be one number or a list (separate the machines with |)")
     times = [
         _split(cell, separator) if separator and not (separator == " " and cell[-1:].isalpha()) else [cell]
         for cell, separator in zip(cells.tolist(), separators, strict=True)
     ]
     lengths = np.array([len(entries) for entries in times])
-    table.refuse((lengths > 1) & (lengths != counts), role, "must be one value, or one for each machine")
+    table.fault((lengths > 1) & (lengths != counts), role, "must be one value, or one for each machine")
     if (lengths > 1).any():
         table.note(f"Cells such as {table.example(role, lengths > 1)} give each machine's {role}.")
     if (
@@ -170,7 +166,5 @@ def _expand_times(table: OrderTable, role: str, separators: list[str], counts: n
         readings = {table.headings[role]: "if it is one number"}
         table.doubt_cells(role, question, readings, is_pair, "Separate them with |")
     return [
-        entry
-        for entries, repeats in zip(times, (counts // lengths).tolist(), strict=True)
-        for entry in entries * repeats
+        entry for entries, count in zip(times, counts, strict=True) for entry in (entries * count)[:count]
     ]

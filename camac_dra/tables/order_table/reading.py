@@ -139,7 +139,7 @@ def _read_times(
     if table.options.now is not None:
         rule = "could be a time of day or a duration (write a date, as in 2024-03-01T10:30, or a number)"
         for role, source in counted.items():
-            source.refuse(source.cells[role].str.fullmatch(_TIME_OF_DAY), role, rule)
+            source.fault(source.cells[role].str.fullmatch(_TIME_OF_DAY), role, rule)
     if dated and table.options.plain:
         rule = f"must be a number in this scenario (for dates, {USE_ORDER_BOOK})"
         machines.refuse(machines.cells["unavailable_until"] != "", "unavailable_until", rule)

@@ -21,21 +21,19 @@ _OMIT = f"to run every row in turn, remove the column or pass {columns_flag('ste
 
 
 def continue_orders(table: OrderTable) -> None:
-    """Give each operation without an order to the order above it, except in a running shop.
-
-    Raises:
-        TraceError: a row is a total, or may begin another order as its step is lower than the one above.
-    """
+    """Give each operation without an order to the order above it, except in a running shop."""
     cells = table.cells.replace({"order": dict.fromkeys(_DITTO_MARKS, "")})
     is_total = (cells["order"] + " " + cells["machine"]).str.strip().str.fullmatch(_TOTAL)
-    table.refuse(is_total, "time", "must not be a total (remove this row)")
+    table.fault(is_total, "time", "must not be a total (remove this row)")
+    table.replace_cells(table.cells[~is_total])
+    cells = cells[~is_total]
     is_operation = (cells[[role for role in ("step", "machine", "time") if role in table]] != "").all(axis=1)
     is_continued = is_operation & (cells["order"] == "") & (cells["order"] != "").cummax()
     if table.options.live or not table.options.limited or not is_continued.any():
         return
     steps = narrowed(cells["step"]) if "step" in table else pd.Series("", cells.index)
     rise = pd.Series(floats(steps.str.replace(r"^\D+", "", regex=True)), cells.index).diff()
-    table.refuse(is_continued & (rise < 0), "order", "must not be empty where the steps begin again")
+    table.fault(is_continued & (rise < 0), "order", "must not be empty where the steps begin again")
     named = cells["order"][cells["order"] != ""]
     is_layout = not named.duplicated().any() and 4 * is_continued.sum() >= len(cells)  # each is named once
     if (is_doubtful := is_continued & ~(rise > 0) & (table.cells["order"] == "")).any() and not is_layout:
@@ -53,7 +51,7 @@ def read_steps(table: OrderTable, order: np.ndarray, source: np.ndarray) -> dict
     ``order`` (O,) identifies each row's order, and ``source`` (O,) its row before lists were expanded.
     """
     machine = table.cells["machine"].to_numpy()
-    table.refuse(_repeats(source, machine), "machine", "must be listed only once")
+    table.fault(_repeats(source, machine), "machine", "must be listed only once")
     if table.options.plain:
         return {"rank": _plain_ranks(table, order, source) if "step" in table else source}
     if "step" in table:

@@ -134,6 +134,11 @@ class OrderTable(Trace):
             else:
                 self.faults.append(str(error))
 
+    def fault(self, wrong: Any, role: str, rule: str) -> None:
+        """Call `refuse` while `deferring`, for cells that do not prevent further reading."""
+        with self.deferring():
+            self.refuse(wrong, role, rule)
+
     def ignore(self, role: str, reason: str) -> None:
         """Stop using a column, and note the reason."""
         self.note(f"{shown(self.headings.pop(role))} is ignored, because {reason}.")
@@ -159,10 +164,9 @@ class OrderTable(Trace):
     def names(self, role: str, optional: bool = False) -> np.ndarray:
         """Return a column of names (J,)."""
         names = self.cells[role]
-        with self.deferring():
-            self.refuse((names == "") & (not optional), role, "must not be empty")
-            rule = "must be a name, and not a mark for a missing value"
-            self.refuse(names.str.fullmatch(_MISSING_NAME) & (not self.options.plain), role, rule)
+        self.fault((names == "") & (not optional), role, "must not be empty")
+        rule = "must be a name, and not a mark for a missing value"
+        self.fault(names.str.fullmatch(_MISSING_NAME) & (not self.options.plain), role, rule)
         return names.to_numpy()
 
     def merge_spellings(self, role: str) -> None:
@@ -225,6 +229,8 @@ class OrderTable(Trace):
         self.headings = {
             role: self._names[indices[role]] for role in sorted(indices, key=indices.__getitem__)
         }
+        if "time" not in self:  # a fault; any time will do to find the other doubts
+            self.headings["time"], cells = "time", cells.assign(time="1 min")
         for role, given in self.options.columns:  # which may add a unit
             name = given.removesuffix(headings.CONFIRMED)
             if name and headings.unit_in(name) and folded(name) != folded(self.headings[role]):
