@@ -14,7 +14,9 @@ Shapes: J rows, T steps, N agents, R resources, A amount columns.
 
 import math
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from itertools import product
 from pathlib import Path
 from typing import Any
@@ -25,7 +27,7 @@ import pyarrow as pa
 
 from camac_dra.tables.cells.headings import has_topic, is_total_label, split_headings
 from camac_dra.tables.cells.texts import abridge
-from camac_dra.tables.columns import Column, Kind, are_different_metrics, joined
+from camac_dra.tables.columns import Column, Kind, are_different_metrics, joined, numeric_column
 from camac_dra.tables.demand import Demand
 from camac_dra.tables.inference.agent_columns import names_agents
 from camac_dra.tables.inference.evidence import combined
@@ -34,9 +36,9 @@ from camac_dra.tables.inference.steps import LASTING, MIN_STEPS, Form, Grid
 from camac_dra.tables.inference.sums import sums_among
 from camac_dra.tables.inference.units import is_energy, units_of
 from camac_dra.tables.inference.wide_layout import with_times_in_rows
-from camac_dra.tables.io.files import first_readable, read_cells
+from camac_dra.tables.io.files import first_readable, read_cells, similar_sheets
 from camac_dra.tables.options import AGGREGATIONS, ROWS, Columns, RoleOverrides, day_first
-from camac_dra.tables.row_forms import steps_of
+from camac_dra.tables.row_forms import doubt_overlap, steps_of
 from camac_dra.tables.rows.clock_changes import even_out_clock_changes
 from camac_dra.tables.rows.jobs import job_log
 from camac_dra.tables.rows.missing import fill_missing
@@ -93,9 +95,9 @@ def guess_demand(path: str | Path, columns: Columns, deadlines: Sequence[float] 
     """Return the likeliest reading of a table, whatever its `Demand.doubts`."""
     choice = StepChoice.of(columns.step, deadlines)
     if columns.sheet:
-        return _read(path, columns, choice)
+        return _read(path, columns, choice, columns.sheet)
     hint = "Use --sheet NAME to select one of"
-    return first_readable(Path(path), lambda sheet: _read(path, replace(columns, sheet=sheet), choice), hint)
+    return first_readable(Path(path), partial(_read, path, columns, choice), hint)
 
 
 def _read_long_table(path: str | Path, columns: Columns) -> Table:
@@ -114,14 +116,23 @@ def _infer_checked_roles(table: Table, overrides: RoleOverrides) -> Roles:
         _check_agents(
             table.name, [one for one in table.columns if one.kind is Kind.NAME and names_agents(one)]
         )
-    roles = infer_roles(table, overrides)
+    try:
+        roles = infer_roles(table, overrides)
+    except TraceError:  # with row numbers as the time, the other columns still show their doubts
+        order = numeric_column("row number", np.arange(len(table.lines), dtype=float))
+        numbered = replace(table, columns=[order, *table.columns])
+        with suppress(TraceError):
+            usable_rows(infer_roles(numbered, replace(overrides, time=[order.name])), numbered)
+        raise
     if table.cut_amounts and roles.counts_rows and not overrides.amounts:
         raise TraceError(f"{table.name}: {truncation_warning(table.cut_amounts[0])}")
     return roles
 
 
-def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
-    table = _read_long_table(path, columns)
+def _read(path: str | Path, columns: Columns, choice: StepChoice, sheet: str | None) -> Demand:
+    table = _read_long_table(path, replace(columns, sheet=sheet))
+    if not columns.sheet and (sheets := similar_sheets(Path(path), table.in_file)):
+        table.doubt(f"the sheets {abridge(sheets)} have the same columns. Join them, or pass --sheet NAME")
     try:
         return _demand_in(table, columns, choice)
     except TraceError as error:
@@ -156,6 +167,7 @@ def _demand_in(table: Table, columns: Columns, choice: StepChoice) -> Demand:
     times = grid.times(len(amounts))
     if grid.dates and roles.when.local and grid.form is Form.STEPS:
         table.notes += even_out_clock_changes(times, grid.seconds, number, amounts)
+    doubt_overlap(rows, grid, number, table)
     table.notes += _row_count_notes(grid, number) + _truncation_notes(grid, rows, len(times))
     if ignored := [repr(name) for name in overrides.time if name in roles.unused]:
         table.notes.append(
@@ -343,10 +355,7 @@ def _aggregate(
     place = grid.places(rows.times)
 
     def add(total: np.ndarray, at: np.ndarray, values: np.ndarray) -> None:
-        """Add each row's ``values`` (J, A) to ``total``, in the step that ``at`` (J,) gives for that row.
-
-        Rows whose step lies beyond the last step are ignored.
-        """
+        """Add each row's ``values`` (J, A) to ``total`` in its step ``at`` (J,), if that step exists."""
         for start, (column, indices) in product(range(0, len(at), _BLOCK), enumerate(cells)):
             block = slice(start, start + _BLOCK)
             agent, resource = (np.broadcast_to(index, at.shape)[block] for index in indices)

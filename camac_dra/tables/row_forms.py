@@ -8,17 +8,19 @@ A row may be one of the following:
 - a job, which occupies resources from its start to its end;
 - a session, which consumes an amount over a period, such as one charge of an electric car.
 
-Shapes: J rows.
+Shapes: J rows, T steps, N agents, R resources.
 """
 
 import re
 
 import numpy as np
+import pandas as pd
 
 from camac_dra.tables.cells.headings import is_submission, unit_of_time, unit_time
 from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.cells.timestamps import DAY
 from camac_dra.tables.inference.durations import are_held, names_held_units, unit_doubt
+from camac_dra.tables.inference.evidence import combined, pairs
 from camac_dra.tables.inference.roles import Roles
 from camac_dra.tables.inference.steps import LASTING, Form, Grid, find_grid, numbered_months
 from camac_dra.tables.inference.units import adds_up
@@ -35,6 +37,9 @@ _INSTANT = 1e-4  # of a step, over which an amount without a duration is spread
 _OVERDUE = 3  # times the longest duration, after which a row without an end is unlikely to be running
 _MAX_STRAYS = 5  # overdue rows that may still be exceptions
 _JOB_ID = r"(?i)job[ _.-]?(\w*id|n[or]\b|num|name|code|key|ref)|(\b|_)job$"
+_MIN_STRETCH = 3  # successive rows that each occur twice
+_MIN_SORTED_STRETCH = 20  # if the copies are neighbours, as the tasks of an array are
+_MIN_STRETCH_SHARE = 0.9  # of the rows that occur twice; by chance, few of them lie in such stretches
 _YEAR = 365 * DAY
 _MAX_YEARS = 2  # of plain times in seconds; more suggests milliseconds
 _ONE_STEP = 0.1  # relative tolerance for a period of one step, such as 00:00 to 00:14
@@ -88,6 +93,38 @@ def _lack_runtimes(grid: Grid, rows: Rows, roles: Roles, table: Table) -> bool:
         return is_log and (submitted or not used_up) and rows.durations is None and are_held(roles)
     begin = roles.when.has_topic("start") and not roles.readings
     return grid.form is Form.EVENTS or ((is_log or begin or submitted) and rows.durations is None)
+
+
+def doubt_overlap(rows: Rows, grid: Grid, number: np.ndarray, table: Table) -> None:
+    """Add a doubt if rows count twice, as where joined exports overlap. ``number`` (T, N, R) counts the rows.
+
+    Identical rows may also be tasks or separate requests. So they must fill stretches of time, or repeat a
+    whole step or a distant job ID that is otherwise unique.
+    """
+    if grid.form is Form.LEVELS or (grid.form is Form.STEPS and number.max() <= 1):
+        return
+    rows = rows.only((rows.amounts > 0.0).any(axis=1) & (rows.durations != 0.0))
+    cells = combined(*(one.codes[rows.index] for one in table.columns))
+    first, copies = np.unique(cells, return_index=True, return_counts=True)[1:]
+    if grid.form is Form.STEPS:  # an hour that daylight saving repeats counts once
+        copies[number.max(axis=(1, 2))[grid.places(rows.times[first]).astype(int)] <= 1] = 1
+    if 2 not in copies:
+        return
+    original, copy = np.flatnonzero(cells == (copies == 2).argmax())
+    is_apart = np.ptp(rows.times[original:copy]) > 0.0  # tasks are listed together
+    keys = [one.codes[rows.index] for one in table.columns if is_apart and re.search(_JOB_ID, one.name)]
+    if grid.form is Form.STEPS and (copies[rows.times[first] == rows.times[copy]] == 2).all():
+        keys = [combined(pd.factorize(rows.times)[0], rows.series())] * (len(np.unique(rows.amounts)) > 1)
+    is_twice = copies[np.argsort(rows.times[first], kind="stable")] == 2
+    stretches = np.bincount(np.cumsum(~is_twice)[is_twice])
+    shortest = _MIN_STRETCH if is_apart else np.inf if is_twice.all() else _MIN_SORTED_STRETCH
+    in_stretches = stretches[stretches >= shortest].sum() > _MIN_STRETCH_SHARE * is_twice.sum()
+    if in_stretches or (copies.max() == 2 and len(first) in map(pairs, keys)):
+        earlier, later = (table.place_of(int(table.lines[rows.index[row]])) for row in (original, copy))
+        table.doubt(
+            f"{later} repeats {earlier}, as if joined exports overlap ({is_twice.sum():,} in all). Remove "
+            "the repeats or, if they are separate demand, add a column of row numbers"
+        )
 
 
 def _set_form(grid: Grid, rows: Rows, roles: Roles, choice: StepChoice, table: Table) -> None:

@@ -114,7 +114,7 @@ def _times(table: Table, heading: str) -> np.ndarray:
     """Return a field's times in seconds since 1970 (J,), with NaN where there are none."""
     for column in _find(table, heading):
         if column.kind is Kind.TIME:
-            table.check_date_order(column)
+            table.doubt_date_order(column)
             return column.rows() - column.utc_offset
         if column.kind is Kind.NUMBER and (dated := number_as_date(column)):
             return dated.times

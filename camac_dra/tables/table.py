@@ -17,7 +17,7 @@ from camac_dra.tables.io.files import MAX_STRAY_LINES, Cells, read_cells
 from camac_dra.tables.job_steps import find_job_steps
 from camac_dra.tables.slurm import drop_truncated_amounts, is_sacct, memory_of_jobs
 from camac_dra.utils import shell
-from camac_dra.utils.errors import TraceError, check_one_of
+from camac_dra.utils.errors import TraceError, check_one_of, refuse_doubts
 from camac_dra.utils.tabular.decimals import OTHER
 from camac_dra.utils.tabular.layout import plain_heading
 
@@ -67,7 +67,8 @@ class Table:
         times = [column for column in table.columns if column.kind is Kind.TIME]
         if not times or is_sacct(cells.names):  # a pending job may have no time yet
             return table
-        table.check_date_order(times[0])
+        if table.doubt_date_order(times[0]):  # the rows with a readable date may show other doubts
+            return table.only(np.isfinite(times[0].rows()))
         if (timeless := np.all([np.isnan(column.rows()) for column in times], axis=0)).any():
             timeless &= ~table.records()
             table.leave_out(timeless, "no time in", times[0])
@@ -143,15 +144,16 @@ class Table:
                 f"{self.name}, {place}: {column.unclear!r} in {column.name} is ambiguous: {doubt}"
             )
 
-    def check_date_order(self, column: Column) -> None:
-        """Raise `TraceError` if some dates of a column begin with the day and others with the month."""
+    def doubt_date_order(self, column: Column) -> bool:
+        """Add a doubt, and return true, if some dates begin with the day and others with the month."""
         unread = column.kind is Kind.TIME and np.isnan(column.values).any()
-        if unread and (texts := in_both_orders(column.texts)):
+        if texts := unread and in_both_orders(column.texts):
             day, month = (f"{text!r} ({self._locate_text(column, text)})" for text in texts)
-            raise TraceError(
-                f"{self.name}: column {column.name!r} mixes date formats: the day comes first in {day}, but "
-                f"the month comes first in {month}. Rewrite the dates in the form 2024-12-31"
+            self.doubt(
+                f"column {column.name!r} mixes date formats: the day comes first in {day}, but the month "
+                f"comes first in {month}. Rewrite all dates in the form 2024-12-31"
             )
+        return bool(texts)
 
     def _note_doubtful_decimals(self) -> None:
         """Add a note on the columns whose decimal separator may be wrong, one for each separator."""
@@ -232,4 +234,6 @@ def read_table(path: str | Path, decimal: str | None = None, sheet: str | None =
     Raises:
         TraceError: the file is unreadable, too large, or not a table.
     """
-    return Table.of(str(path), read_cells(Path(path), sheet), decimal)
+    table = Table.of(str(path), read_cells(Path(path), sheet), decimal)
+    refuse_doubts(table.doubts)
+    return table

@@ -13,8 +13,10 @@ from camac_dra.tables import Columns, Demand, read_demand
 from camac_dra.tables.prices.options import PriceOptions
 from camac_dra.tables.prices.reading import read_prices
 from camac_dra.utils.errors import TraceError
+from tests.tables.test_workbook import a_workbook
 
 START = pd.Timestamp("2025-03-03")
+MINUTES = np.random.default_rng(0).integers(5, 900, 600)
 
 
 @pytest.fixture(autouse=True)
@@ -458,3 +460,106 @@ def test_many_unusable_rows_and_too_few_steps_hide_no_other_doubt() -> None:
         TraceError, match=r"(?s)mixes the units.*too many unusable rows.*at least 20 time steps"
     ):
         read(table)
+
+
+def doubts_of(table: pd.DataFrame) -> list[str]:
+    with pytest.raises(TraceError, match=r"t\.csv") as refusal:
+        read(table)
+    return str(refusal.value).splitlines()
+
+
+def test_mixed_date_formats_hide_no_other_doubt() -> None:
+    table = jobs().assign(runtime=MINUTES)
+    times = table["submit_time"].dt
+    mixed = times.strftime("%d/%m/%Y %H:%M").where(table.index % 3 > 0, times.strftime("%m/%d/%Y %H:%M"))
+    dates, unit = doubts_of(table.assign(submit_time=mixed))
+    assert "mixes date formats" in dates
+    assert "'runtime' has no time unit" in unit
+    assert work(table, time="minutes:submit_time") == pytest.approx(table["gpus"] @ table["runtime"] / 60)
+
+
+def test_unreadable_times_hide_no_doubt_about_the_amounts() -> None:
+    table = daily().assign(date=[f"sprint {row // 30} day {row // 3 % 10}x" for row in range(300)])
+    table.loc[5::10, "gpu_hours"] = "broken"
+    doubts = doubts_of(table)
+    assert len(doubts) == 2
+    assert "30 of 300 rows have no number in 'gpu_hours'" in doubts[0]
+    assert "'date' must contain times" in doubts[1]
+
+
+def test_prices_without_times_show_their_other_doubts() -> None:
+    table = pd.DataFrame({"when": "soon", "spot price": range(30), "net price": range(5, 35)})
+    with pytest.raises(TraceError, match=r"(?s)--price_column.*no time column"):
+        prices_of(table)
+
+
+@pytest.mark.parametrize("command", ["init", "plan"])
+def test_the_doubts_of_the_demand_and_of_each_price_file_come_at_once(
+    command: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    jobs().assign(runtime=MINUTES).to_csv("t.csv", index=False)
+    hourly_prices().assign(unit=["EUR/MWh", "ct/kWh"] * 50).to_csv("p.csv", index=False)
+    hourly_prices().replace({"price": {27.5: -9999}}).to_csv("q.csv", index=False)
+    assert main([command, "t.csv", "--price", "p.csv", "--price", "q.csv", "--patience", "12h"]) == 2
+    refusal = capsys.readouterr().err
+    for doubt in ("'runtime' has no time unit", "p.csv: 'unit' mixes the units", "q.csv: -9999.00"):
+        assert refusal.count(doubt) == 1
+
+
+@pytest.mark.parametrize("omitted", [[], ["job_id"]], ids=str)
+@pytest.mark.parametrize(("overlap", "is_sorted"), [(3, False), (300, False), (20, True), (300, True)])
+def test_overlapping_job_logs_are_refused(overlap: int, omitted: list[str], is_sorted: bool) -> None:
+    table = timed_jobs().drop(columns=omitted)
+    joined = pd.concat([table[: 300 + overlap], table[300:]])
+    joined = joined.sort_index() if is_sorted else joined
+    (doubt,) = doubts_of(joined)
+    assert f"line {303 if is_sorted else 302 + overlap} repeats line 302" in doubt
+    assert f"({overlap} in all)" in doubt
+    assert work(joined.drop_duplicates()) == pytest.approx(table["gpus"] @ table["runtime_hours"])
+    numbered = joined.assign(row=range(len(joined)))
+    assert work(numbered) == pytest.approx(joined["gpus"] @ joined["runtime_hours"])
+
+
+def test_a_job_that_a_later_export_lists_again_is_refused() -> None:
+    table = timed_jobs()
+    assert "line 302 repeats line 282" in doubts_of(table.loc[[*range(300), 280, 295, *range(300, 600)]])[0]
+
+
+@pytest.mark.parametrize("teams", [["ads"], ["ads", "web", "ml"]], ids=str)
+def test_a_day_in_two_exports_is_refused(teams: list[str]) -> None:
+    table = daily().query("team in @teams")
+    joined = pd.concat([table[table["date"] <= "2025-04-01"], table[table["date"] >= "2025-04-01"]])
+    assert "joined exports overlap" in doubts_of(joined)[0]
+
+
+@pytest.mark.parametrize("omitted", [[], ["job_id"]], ids=str)
+@pytest.mark.parametrize("copies", [[1] * 99 + [2], [1, 2], [1, 2, 2, 2, 1, 2], [1, 1, 2, 50], [2]], ids=len)
+def test_identical_jobs_and_tasks_all_count(copies: list[int], omitted: list[str]) -> None:
+    table = timed_jobs().drop(columns=omitted)
+    table = table.loc[table.index.repeat(np.resize(copies, 600))]
+    assert work(table, agent="team") == pytest.approx(table["gpus"] @ table["runtime_hours"])
+
+
+def test_a_log_of_only_days_and_teams_counts_every_row() -> None:
+    table = daily().drop(columns="gpu_hours")
+    table = table.loc[table.index.repeat(np.resize([1, 1, 1, 1, 2], 300))]
+    assert read(table).amounts.sum() == 360
+
+
+@pytest.mark.parametrize("cover", [{}, {"Cover": [["Report"]]}], ids=len)
+def test_a_table_on_two_sheets_is_refused(cover: dict[str, Any]) -> None:
+    rows = [[45_720.0 + day, 3 + day % 7] for day in range(60)]
+
+    def write(first: str, second: str) -> None:
+        sheets = {"March": [["time", first], *rows[:30]], "April": [["time", second], *rows[30:]]}
+        Path("t.xlsx").write_bytes(a_workbook(cover | sheets))
+
+    write("gpus", "gpus")
+    with pytest.raises(TraceError, match=r"sheets March, April have the same columns.*--sheet"):
+        read_demand("t.xlsx")
+    assert read_demand("t.xlsx", Columns(sheet="April")).amounts.sum() == sum(row[1] for row in rows[30:])
+    write("price", "price")
+    with pytest.raises(TraceError, match="sheets March, April have the same columns"):
+        read_prices(PriceOptions("t.xlsx"), ["gpus"])
+    write("price", "load")
+    assert len(read_prices(PriceOptions("t.xlsx"), ["gpus"]).series[0].values) == 30

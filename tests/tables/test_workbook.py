@@ -72,7 +72,9 @@ def hours(value: float) -> list[list[str | float]]:
 
 def test_sheets_are_read_by_name(tmp_path: Path) -> None:
     (tmp_path / "book.xlsx").write_bytes(a_workbook({"notes": [], "March": hours(1.5), "April": hours(4.5)}))
-    demand = read_demand(tmp_path / "book.xlsx")
+    with pytest.raises(TraceError, match="sheets March, April have the same columns"):
+        read_demand(tmp_path / "book.xlsx")
+    demand = read_demand(tmp_path / "book.xlsx", Columns(sheet="March"))
     assert (demand.agents, demand.resources, demand.times[1]) == (
         ["maps", "search"],
         ["GPUs"],

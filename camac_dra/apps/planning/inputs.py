@@ -4,7 +4,7 @@ Axes: T steps, N agents, R resources, K teams. An agent is a team, or one kind o
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field, fields, replace
 from functools import partial
 from itertools import compress
 from pathlib import Path
@@ -40,6 +40,12 @@ class Source:
     quotas: str | None = None  # a file, or a column of the table
     patience: str | None = None  # such as 4h, or large=12h,small=1h
     worth: str | None = None  # such as research=1,web=4
+
+    @classmethod
+    def of(cls, options: Mapping[str, Any]) -> Source:
+        """Return the table that parsed command-line options describe."""
+        columns = Columns(**{one.name: options.get(one.name) for one in fields(Columns)})
+        return cls(options["file"], columns, *map(options.get, ("quotas", "patience", "worth")))
 
 
 EXAMPLES = {
@@ -324,8 +330,7 @@ def _build_jobs(
 ) -> Jobs:
     """Return the jobs in ``log`` that use the resource with index ``resource``.
 
-    If ``quotas`` is None, each team's quota is its peak usage. ``timed`` is true if the log's times are in
-    seconds, and false if their unit is unknown.
+    Quotas default to the teams' peaks. ``timed`` says that the log's times are in seconds.
     """
     rows = np.flatnonzero(log.resource == resource)
     rows = rows[np.argsort(log.submit[rows], kind="stable")]
@@ -387,8 +392,7 @@ def _parse_positive(text: str) -> float:
 def _parse_steps(demand: Demand, text: str, *, exact: bool) -> float:
     """Convert a duration, such as ``4h``, to a number of steps of the demand table.
 
-    Normally the result is a whole number, and a duration longer than the table is rejected. If ``exact`` is
-    true and the duration has a time unit, it is neither rounded nor compared with the table's length.
+    It must be whole steps and fit into the table, unless it has a time unit and is to be ``exact``.
     """
     seconds = in_seconds(text)
     if exact and demand.step_seconds is not None and seconds is not None:

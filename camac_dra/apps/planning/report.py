@@ -169,11 +169,8 @@ class CapacityPlan:
 
 def parse_options(options: Mapping[str, Any]) -> tuple[Source, Question]:
     """Return the table and the question that parsed command-line options describe."""
-    columns, source, question = (
-        {option.name: options[option.name] for option in fields(kind) if option.name in options}
-        for kind in (Columns, Source, Question)
-    )
-    return Source(columns=Columns(**columns), **source), Question(**question)
+    question = {option.name: options[option.name] for option in fields(Question) if option.name in options}
+    return Source.of(options), Question(**question)
 
 
 def read_table(source: Source, screen: Screen) -> Demand:

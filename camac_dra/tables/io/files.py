@@ -1,7 +1,7 @@
 """Read a file in any supported format into cells of text, without interpreting them."""
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -99,14 +99,28 @@ def first_readable[Result](path: Path, read: Callable[[str | None], Result], hin
     try:
         return read(None)
     except TraceError as error:
-        raw = b"".join(unpacked(path, MAX_BYTES)) if path.suffix.lower().startswith(".xls") else b""
-        sheets = sheet_names(str(path), raw) if is_workbook(raw) else []
+        sheets = _sheets_of(path)
         for sheet in sheets[1:_MAX_SHEETS]:
             with suppress(TraceError):
                 return read(sheet)
         if hint and len(sheets) > 1:
             raise TraceError(f"{error}. {hint} {', '.join(sheets)}") from None
         raise
+
+
+def similar_sheets(path: Path, headings: Sequence[str]) -> list[str]:
+    """Return the sheets of a workbook that have these ``headings``, or none unless there are several."""
+    found, sheets = [], _sheets_of(path)
+    for sheet in sheets[:_MAX_SHEETS] if len(sheets) > 1 else ():
+        with suppress(TraceError):
+            if read_cells(path, sheet).names == list(headings):
+                found.append(sheet)
+    return found if len(found) > 1 else []
+
+
+def _sheets_of(path: Path) -> list[str]:
+    raw = b"".join(unpacked(path, MAX_BYTES)) if path.suffix.lower().startswith(".xls") else b""
+    return sheet_names(str(path), raw) if is_workbook(raw) else []
 
 
 def _cells_from_arrow(table: pa.Table, roles: Mapping[str, str] | None = None) -> Cells:

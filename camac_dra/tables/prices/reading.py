@@ -14,7 +14,7 @@ import pyarrow as pa
 from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.columns import Column, Kind
 from camac_dra.tables.inference.wide_layout import with_times_in_rows
-from camac_dra.tables.io.files import Cells, first_readable, read_cells
+from camac_dra.tables.io.files import Cells, first_readable, read_cells, similar_sheets
 from camac_dra.tables.io.json_records import SeriesChoice
 from camac_dra.tables.options import Columns, day_first
 from camac_dra.tables.prices.columns import (
@@ -67,6 +67,8 @@ def guess_prices(options: PriceOptions, resources: Sequence[str], zone: tzinfo |
 
 def _read(cells: Cells, options: PriceOptions, resources: Sequence[str], zone: tzinfo | None) -> PriceTable:
     table = _long_table(cells, options)
+    if sheets := similar_sheets(Path(options.file), cells.names):
+        table.guesses.append(f"the sheets {abridge(sheets)} have the same columns. Join them, or keep one")
     try:
         prices = _prices_in(table, options, resources, zone)
     except TraceError as error:
@@ -93,7 +95,14 @@ def _prices_in(
     ]
     numbers = [one for one in numbers if one not in extras]
     prices = [chosen, forecast, *extras, *filter(price_rank, numbers)]
-    stamps = find_stamps(table, [one for one in table.columns if one not in prices], options, zone)
+    try:
+        stamps = find_stamps(table, [one for one in table.columns if one not in prices], options, zone)
+    except TraceError:  # the columns that are named as prices still show their doubts
+        with suppress(TraceError):
+            named = [chosen] if chosen else [one for one in numbers if price_rank(one) and not is_share(one)]
+            for column, _, _ in assign_price_columns(table, named, resources):
+                table.check_unambiguous(column)
+        raise
     if options.needs_region and stamps.zone_source and not isinstance(stamps.zone, ZoneInfo):
         table.guesses.append(
             f"its times are in {stamps.zone}, but the demand's have no zone. Name the demand's zone, as in "

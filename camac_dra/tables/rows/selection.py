@@ -40,6 +40,7 @@ _LONGEST_STAY = 180 * DAY  # of a job in a scheduler; less than a mistyped year
 class Rows:
     """The time, agent, resource and amounts of each usable row."""
 
+    index: np.ndarray  # (J,) in the table
     times: np.ndarray  # (J,)
     agent: np.ndarray  # (J,) codes
     resource: np.ndarray  # (J,) codes
@@ -76,14 +77,14 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
     """Return the rows that have a time, an agent, a resource and a non-negative amount.
 
     Raises:
-        TraceError: no row is usable, or dates have several formats.
+        TraceError: no row is usable.
     """
     when = roles.when
     usable = np.isfinite(roles.when.times)
     times = table.column(when.names[0])
     table.check_unambiguous(times, when.names)
     for name in (times.name, *when.end):
-        table.check_date_order(table.column(name))
+        table.doubt_date_order(table.column(name))
     durations, end = infer_durations(roles, table)
     jobs = are_jobs(roles, durations, end)
     runtimes = durations if jobs and are_held(roles) and not roles.sessions else None
@@ -126,7 +127,8 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
     )
     summed = usable & _summary_rows(when, usable) & (not requests)
     table.leave_out(summed, "a time span that suggests a summary row in", times)
-    rows = Rows(when.times, agent, resource, amounts, durations, end, jobs=jobs, sessions=roles.sessions)
+    index = np.arange(len(usable), dtype=np.int32)
+    rows = Rows(index, when.times, agent, resource, amounts, durations, end, jobs, sessions=roles.sessions)
     if rows.durations is not None and (limit := time_limit(roles, table.columns, rows.durations, rows.end)):
         rows.limits = limits_in(limit, roles)
         rows.limit_column = limit.name
@@ -208,12 +210,9 @@ def _difference_counters(roles: Roles, rows: Rows, notes: list[str]) -> None:
 
 
 def held_until_changed(rows: Rows) -> np.ndarray | None:
-    """Detect a table that has a row only when a value changes, and return how long each value (J,) lasts.
+    """Return how long each value (J,) lasts in a log of changes, such as a door sensor's, or else None.
 
-    For example, a door sensor reports 1 when the door opens and 0 when it closes. Each value lasts until the
-    next row of the same agent and resource. If there is no next row, the duration is infinite.
-
-    Return None if the table is not such a log of changes.
+    A value lasts until the next row of the same agent and resource, or for ever if there is none.
     """
     if rows.amounts.shape[1] != 1 or not (rows.amounts[:SAMPLE_ROWS] == 0).mean() > _CHANGE_LOG_SHARE:
         return None
@@ -229,11 +228,8 @@ def held_until_changed(rows: Rows) -> np.ndarray | None:
 def _duplicate_rows(rows: Rows) -> np.ndarray:
     """Return a mask (J,) of the rows that repeat another row's time, agent, resource and amounts.
 
-    Such duplicates occur, for example, if a table repeats a reading once for each comment on it.
-
-    Two independent requests could also be identical by chance, and must not be flagged. The function
-    therefore examines all rows that share their time, agent and resource with another row. It flags
-    duplicates only if nearly all of those rows share their amounts too.
+    A table may repeat a reading for each comment on it, but two requests may also be identical by chance. So
+    rows are flagged only if nearly all that share their time, agent and resource share their amounts too.
     """
     duplicates = np.zeros(len(rows.times), bool)
     order = np.lexsort((rows.series(), rows.times))

@@ -20,9 +20,11 @@ OPTIONS = {
 def _init(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     check_no_settings(args, overrides)
     from camac_dra.apps.planning.cli.init_config import init
+    from camac_dra.apps.planning.cli.prices import with_price_doubts
 
     in_terminal = sys.stdin.isatty() and sys.stdout.isatty()
-    print(*init(vars(args), input if in_terminal else None), sep="\n")
+    with with_price_doubts(vars(args)):
+        print(*init(vars(args), input if in_terminal else None), sep="\n")
     return 0
 
 

@@ -8,7 +8,7 @@ Axes: N agents, R resources with a price.
 
 import math
 from collections.abc import Callable, Mapping
-from dataclasses import fields, replace
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -35,7 +35,7 @@ from camac_dra.apps.planning.inputs import (
     restrict_to_quotas,
 )
 from camac_dra.apps.planning.price_summary import describe_prices
-from camac_dra.tables import Columns, Demand, read_demand
+from camac_dra.tables import Demand, read_demand
 from camac_dra.tables.inference.steps import format_step
 from camac_dra.tables.prices.alignment import Prices, align_prices
 from camac_dra.tables.prices.series import spread_of
@@ -67,8 +67,7 @@ def init(options: Mapping[str, Any], ask: Callable[[str], str] | None = None) ->
         TraceError: a table cannot be read, or the tables are inconsistent.
         ConfigurationError: the options conflict, or an output file already exists.
     """
-    columns = Columns(**{field.name: options.get(field.name) for field in fields(Columns)})
-    requested = Source(options["file"], columns, options["quotas"], options["patience"], options["worth"])
+    requested = Source.of(options)
     source = resolve_example(requested)
     check_price_options(options, source)
     new_files = NewFiles.of(Path(requested.file), options["output"], priced=options["price"] is not None)

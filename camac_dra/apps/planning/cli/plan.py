@@ -53,6 +53,7 @@ def _plan(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
             raise ConfigurationError(f"{name}: applies to holding jobs, so it requires --price FILE")
     # Arrow's default allocator reserves a gigabyte of address space, which `ulimit -v` counts.
     os.environ.setdefault("ARROW_DEFAULT_MEMORY_POOL", "system")
+    from camac_dra.apps.planning.cli.prices import with_price_doubts
     from camac_dra.apps.planning.progress import Screen
     from camac_dra.apps.planning.report import CapacityPlan, parse_options
 
@@ -61,7 +62,8 @@ def _plan(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
         if args.price is None:
             plan = CapacityPlan.of(*parse_options(options), screen)
         else:
-            plan = load_entry_point("plan_holding")(options, screen)
+            with with_price_doubts(options):
+                plan = load_entry_point("plan_holding")(options, screen)
         screen.show([plan.text(reading=False)])
         with screen.working() as progress:
             progress.begin("drawing the report")

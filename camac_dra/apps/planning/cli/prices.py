@@ -1,6 +1,7 @@
 """The handling of ``--price`` and its options that ``init`` and ``plan`` share."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from datetime import UTC
 from functools import reduce
@@ -9,7 +10,13 @@ from zoneinfo import ZoneInfo
 
 from pydantic import TypeAdapter, ValidationError
 
-from camac_dra.apps.planning.inputs import Source
+from camac_dra.apps.planning.inputs import (
+    EXAMPLE_ZONES,
+    Source,
+    column_selection,
+    resolve_example,
+    restrict_to_quotas,
+)
 from camac_dra.tables import Demand
 from camac_dra.tables.cells.zones import zones_in
 from camac_dra.tables.prices.alignment import Prices
@@ -17,7 +24,8 @@ from camac_dra.tables.prices.options import PriceOptions
 from camac_dra.tables.prices.reading import read_prices
 from camac_dra.tables.prices.series import PriceTable, join_tables
 from camac_dra.tables.prices.time_zones import demand_zone, iana_name, named_zone, price_zone
-from camac_dra.utils.errors import ConfigurationError
+from camac_dra.tables.reading import guess_demand
+from camac_dra.utils.errors import ConfigurationError, TraceError, refuse_doubts
 from camac_dra.utils.schema.traces import ALWAYS, DAY_AHEAD, PriceTableConfig, PublicationSchedule
 
 _READING = tuple(PriceTableConfig.model_fields)  # each has the option --price_NAME
@@ -67,6 +75,25 @@ def read_price_table(
     # A region that the prices name comes before the demand's offset, since it has the market's days.
     is_region = table.zone_source is not None and isinstance(table.zone, ZoneInfo)
     return table, demand, zone or iana_name(table.zone if is_region else own)
+
+
+@contextmanager
+def with_price_doubts(options: Mapping[str, Any]) -> Iterator[None]:
+    """Add the doubts of each price file to a `TraceError`, if the demand has a likely reading."""
+    try:
+        yield
+    except TraceError as error:
+        doubts = str(error).splitlines()
+        source = resolve_example(Source.of(options))
+        zone = options["timezone"] or EXAMPLE_ZONES.get(options["file"])
+        for file in options["price"] or ():
+            with suppress(TraceError):
+                demand = restrict_to_quotas(guess_demand(source.file, column_selection(source)), source)
+                try:
+                    read_price_table(demand, {**options, "price": [file]}, zone)
+                except TraceError as later:
+                    doubts += str(later).splitlines()
+        refuse_doubts(doubts)
 
 
 def _apply_heading_zone(demand: Demand, zone: str | None) -> tuple[Demand, str | None]:
