@@ -19,7 +19,7 @@ from camac_dra.training.persistence.stores import is_url
 from camac_dra.utils.command_line import EXIT_SIGNAL_BASE, SETTINGS_HELP, Command, flag, option, output_option
 from camac_dra.utils.config.code_settings import trust_arguments
 from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.errors import ConfigurationError, TraceError
+from camac_dra.utils.errors import ConfigurationError, TraceError, counted
 from camac_dra.utils.schema.scenarios import OPTIONS as OPTIONS_PATH
 from camac_dra.utils.schema.scenarios import READING
 
@@ -121,7 +121,7 @@ def run_training(experiment: Experiment, display: Display) -> int:
         print(f"Stopped with a checkpoint in {latest}\nResume:      {experiment.loop.resume_command}")
         return EXIT_SIGNAL_BASE + (experiment.loop.signal_number or 0)
     count = experiment.loop.history.iterations
-    display.say(f"Training is {status.value} after {count} iteration{'s' * (count != 1)}.")
+    display.say(f"Training is {status.value} after {counted(count, 'iteration')}.")
     return 0
 
 

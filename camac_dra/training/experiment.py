@@ -62,7 +62,7 @@ from camac_dra.utils import shell
 from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.config.code_settings import find_code_settings, iter_strings, trust_arguments
 from camac_dra.utils.data_files import data_digests
-from camac_dra.utils.errors import CheckpointError, ConfigurationError
+from camac_dra.utils.errors import CheckpointError, ConfigurationError, counted
 from camac_dra.utils.file_handler import FileHandler, StrPath, atomic_write_text
 from camac_dra.utils.imports import with_code_paths
 from camac_dra.utils.job_paths import persistent_output_path
@@ -327,7 +327,7 @@ class Experiment(AbstractContextManager["Experiment"]):
         if (lost := checkpoint.lost or self.algorithm.lost_on_resume()) is not None:
             display.say(lost)
         if moved := self.run.checkpoints.set_aside_after(checkpoint.iteration):
-            display.say(f"Moved {len(moved)} later checkpoint{'s' * (len(moved) > 1)} to {moved[0].parent}")
+            display.say(f"Moved {counted(len(moved), 'later checkpoint')} to {moved[0].parent}")
         if changed:
             display.say(f"{min(changed)} has changed, so the stored checkpoints are validated again")
             with preserved_global_generators(), spread_over(self.algorithm, self.config):

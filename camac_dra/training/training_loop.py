@@ -56,6 +56,7 @@ from camac_dra.utils.errors import (
     OutputError,
     TrainingDivergedError,
     WorkerStartError,
+    counted,
 )
 from camac_dra.utils.reporting.progress import Display, EventWriter, StopRequest
 from camac_dra.utils.schema import Config
@@ -550,7 +551,7 @@ class TrainingLoop:
         envs = self.algorithm.num_envs
         return (
             f"Training {len(self.algorithm.team.agent_ids)} agents {self.task.describe()}, "
-            f"{envs} environment{'s' * (envs > 1)} {where}, {self.task.describe_episodes()}"
+            f"{counted(envs, 'environment')} {where}, {self.task.describe_episodes()}"
         )
 
     def _on_stop_signal(self) -> None:

@@ -214,6 +214,11 @@ def format_some_names(names: Iterable[str]) -> str:
     return ", ".join(listed[:_MAX_WARNING_NAMES]) + f" and {others:,} more" * (others > 0)
 
 
+def counted(count: int, noun: str) -> str:
+    """Return a number with its noun, as in ``1 order`` or ``1,200 orders``."""
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+
+
 def escape_unprintable(text: str) -> str:
     """Escape control characters, which a terminal would obey."""
     return "".join(sign if sign.isprintable() else repr(sign)[1:-1] for sign in text)

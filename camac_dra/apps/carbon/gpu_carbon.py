@@ -24,7 +24,7 @@ from camac_dra.environment.dynamics.publication import Publication
 from camac_dra.environment.dynamics.queues import CostUnit, Draw, Queues
 from camac_dra.environment.dynamics_api import Records, take_rows
 from camac_dra.environment.state import Past
-from camac_dra.utils.errors import ConfigurationError, check_one_of
+from camac_dra.utils.errors import ConfigurationError, check_one_of, counted
 from camac_dra.utils.schema.base import Count, Positive, Section, setting
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.schema.traces import PublicationSchedule
@@ -187,7 +187,7 @@ class GpuCarbon(Queues):
         span = f"{self.episode_length}-hour" if rest else f"{weeks}-week"
         days = "held-out" if self.settings.demand_days == "odd" else "training"
         return (
-            f"Real: the GPU demand of {teams} team{'s' * (teams > 1)} and California's marginal carbon in "
+            f"Real: the GPU demand of {counted(teams, 'team')} and California's marginal carbon in "
             f"{self.settings.year}, from separate sources; {span} episodes sample {days} days of demand."
         )
 

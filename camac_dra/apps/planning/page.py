@@ -9,6 +9,7 @@ from camac_dra.apps.planning.inputs import Case
 from camac_dra.apps.planning.phrases import format_money, format_number, format_wait, unit_name
 from camac_dra.apps.planning.words import TITLES, cautions, headline, table_headings, table_rows
 from camac_dra.tables.inference.units import Measure
+from camac_dra.utils.errors import counted
 from camac_dra.utils.reporting.page import (
     BASELINE_SERIES,
     MAIN_SERIES,
@@ -30,7 +31,7 @@ def build_finding(case: Case, result: ResourcePlan, question: Question, resource
     """Return the report content for one resource; ``resource_index`` is used in the chart's file name."""
     lines, lead = headline(case, result, question)
     return Finding(
-        f"{len(case.teams)} team{'s' * (len(case.teams) > 1)}, {case.period}",
+        f"{counted(len(case.teams), 'team')}, {case.period}",
         [*lines[:-1], f"{lines[-1]}."],
         lead[:1].upper() + lead[1:],
         cautions(case, result, question),

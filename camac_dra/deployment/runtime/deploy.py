@@ -52,6 +52,7 @@ from camac_dra.utils.errors import (
     OutputError,
     PlantError,
     check_integer,
+    counted,
 )
 from camac_dra.utils.file_handler import StrPath, writable_directory
 from camac_dra.utils.reporting.progress import EventWriter, StopRequest
@@ -178,7 +179,7 @@ class Session(ExitStack):
         """Decide until ``is_done()``, the last step or a signal. The user is told the ``goal``, if any."""
         steps = self._steps
         self._stop = self.enter_context(StopRequest(lambda: self._say("Stopping after this decision")))
-        self._say(f"Making {goal}" if goal else f"Making {steps} decision{'s' * (steps != 1)}")
+        self._say(f"Making {goal}" if goal else f"Making {counted(steps, 'decision')}")
         try:
             self._loop.run(steps or sys.maxsize, lambda: bool(self._stop or is_done()))
         except (PlantError, FleetError) as error:
@@ -283,7 +284,7 @@ def _deploy_third_party(config: Config, request: Request, say: Callable[[str], N
         if rule is None:
             say(f"The fallback for dead, late or failing agents: {plant.baseline_name or DEFAULT_ACTION}")
         deployment = session.start(partial(ThirdPartyDeployment, plant, policy, config.coordination), steps)
-        goal = None if request.steps else f"at most {steps} decision{'s' * (steps > 1)}"
+        goal = None if request.steps else f"at most {counted(steps, 'decision')}"
         session.run(lambda: request.steps is None and deployment.episodes, goal)
     deployed = session.result(ThirdPartyDeployed)
     episodes = deployed.summary.episodes

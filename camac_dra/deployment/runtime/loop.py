@@ -25,7 +25,14 @@ from camac_dra.deployment.runtime.plant_thread import count_problem
 from camac_dra.deployment.runtime.runtime_telemetry import MessageCounts, RuntimeSummary, RuntimeTelemetry
 from camac_dra.deployment.runtime.user_agents.host import AgentSpec, UserAgentHost
 from camac_dra.deployment.runtime.user_agents.supervisor import Supervisor
-from camac_dra.utils.errors import AgentError, CamacError, ConfigurationError, OutputError, PlantError
+from camac_dra.utils.errors import (
+    AgentError,
+    CamacError,
+    ConfigurationError,
+    OutputError,
+    PlantError,
+    counted,
+)
 from camac_dra.utils.schema import CoordinationConfig, EnvironmentConfig
 
 _STOP_POLL_SECONDS = 0.2  # seconds between checks for a stop request
@@ -121,7 +128,7 @@ class DecisionLoop[SummaryType](ABC):
             count = len(agents)
             per_actor = options.agents_per_actor
             processes = min(count, usable_cores()) if per_actor is None else math.ceil(count / per_actor)
-            say(f"Starting {count} agent{'s' * (count > 1)} in {processes} process{'es' * (processes > 1)}")
+            say(f"Starting {counted(count, 'agent')} in {processes} process{'es' * (processes > 1)}")
             self._members = np.array_split(np.arange(count), processes)
             # Each process uses the mailbox of its first agent.
             mailboxes = {agents[each]: agents[members[0]] for members in self._members for each in members}

@@ -21,7 +21,7 @@ from camac_dra.environment.settings import generators
 from camac_dra.training.evaluation.episodes import batch_seed
 from camac_dra.utils.config.code_settings import iter_strings
 from camac_dra.utils.data_files import data_digests
-from camac_dra.utils.errors import CamacError
+from camac_dra.utils.errors import CamacError, counted
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.scenarios import KINDS
 
@@ -62,7 +62,7 @@ class DataAudit:
             )
         if (distinct := len(set(self.instances))) < len(self.instances):
             yield (
-                f"The {len(self.instances)} episodes replay {distinct} instance{'s' * (distinct > 1)}. "
+                f"The {len(self.instances)} episodes replay {counted(distinct, 'instance')}. "
                 "Replays count as one sample."
             )
         if self.num_unplayed:

@@ -15,7 +15,7 @@ from typing import Any
 from camac_dra.utils.config.code_settings import find_code_settings, iter_strings
 from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.data_files import data_files
-from camac_dra.utils.errors import CamacError, format_some_names
+from camac_dra.utils.errors import CamacError, counted, format_some_names
 from camac_dra.utils.file_handler import output_errors
 from camac_dra.utils.imports import CODE_SETTINGS
 from camac_dra.utils.job_paths import job_environment
@@ -142,7 +142,7 @@ def _summary(layout: Layout, selection: Selection, manifest: Manifest) -> str:
     for folder in layout.targets:
         if sizes := {file: size for file, size in selection.files.items() if file.is_relative_to(folder)}:
             names = format_some_names(str(file.relative_to(folder)) for file in sizes)
-            count = f"{len(sizes):,} file{'s' * (len(sizes) > 1)}"
+            count = f"{counted(len(sizes), 'file')}"
             parts.append(f"{count} of {folder} ({size_text(sum(sizes.values()))}: {names})")
     parts += [f"{file} ({size_text(size)})" for file, size in selection.data.items()]
     compared = {named.compared or "" for named in manifest.paths.values()}

@@ -11,8 +11,8 @@ import pandas as pd
 
 from camac_dra.apps.shop.page.plan import plan_page, time_axis
 from camac_dra.apps.shop.scheduling.search import cost
-from camac_dra.environment.scenarios.job_shop.order_file import counted
 from camac_dra.training.evaluation.allocation.schedules import check_schedule_path
+from camac_dra.utils.errors import counted
 from camac_dra.utils.file_handler import StrPath, atomic_write_files
 from camac_dra.utils.reporting.page.labels import printable
 from camac_dra.utils.reporting.reports import escape_csv_cell

@@ -16,7 +16,7 @@ from camac_dra.tables.order_table.options import DATE_OPTIONS, ReadOptions
 from camac_dra.tables.orders import Orders, read_orders, select_shops
 from camac_dra.utils import shell
 from camac_dra.utils.config.validation import checked
-from camac_dra.utils.errors import TraceError, escape_unprintable
+from camac_dra.utils.errors import TraceError, counted, escape_unprintable
 from camac_dra.utils.schema.base import BUILTIN, Place, Section, Text
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.schema.scenarios import CURRENT_READING, READING
@@ -195,11 +195,6 @@ def _describe_size(shops: Sequence[Shop]) -> str:
     choices = f" ({(options > 1).sum():,} with a choice of machines)" if options.max() > 1 else ""
     instances = f" in {len(shops):,} instances" if len(shops) > 1 else ""
     return f"{orders}, {counted(len(options), 'operation')}{choices} and {machines}{instances}"
-
-
-def counted(count: int, noun: str) -> str:
-    """Return a number with its noun, as in ``1 order`` or ``1,200 orders``."""
-    return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
 def _count_hopeless(shop: Shop) -> int:

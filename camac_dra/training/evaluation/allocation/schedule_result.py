@@ -20,6 +20,7 @@ from camac_dra.training.evaluation.allocation.schedules import gantt_chart
 from camac_dra.training.evaluation.episodes import Row
 from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE
 from camac_dra.training.evaluation.verdict import NEGLIGIBLE_SHARE, NO_MESSAGES, Verdict, verdict_texts
+from camac_dra.utils.errors import counted
 from camac_dra.utils.reporting.page import Finding, Page, PageSection, PageTable, make_dot_entry
 from camac_dra.utils.reporting.page.gantt import Gantt
 from camac_dra.utils.reporting.progress import make_result_table
@@ -178,11 +179,11 @@ class ScheduleComparison(Comparison):
         return PageSection(heading, [meaning], table=table)
 
     def _title(self) -> str:
-        shops = f"{self.num_available} shop{'s' * (self.num_available > 1)}"
+        shops = f"{counted(self.num_available, 'shop')}"
         if self.num_episodes < self.num_available:
             shops = f"The first {self.num_episodes} of {shops} (training.evaluation_episodes)"
         if self.is_history:
-            shops = f"{self.num_episodes} sample{'s' * (self.num_episodes > 1)} of the history's later half"
+            shops = f"{counted(self.num_episodes, 'sample')} of the history's later half"
         return shops + ", not seen in training" * (is_trained(self.subject) and bool(self.audit.held_out))
 
     def _answer(self) -> str:

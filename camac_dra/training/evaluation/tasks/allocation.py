@@ -45,7 +45,7 @@ from camac_dra.training.evaluation.workers.spreading import Planned, dispatch, o
 from camac_dra.training.starting_weights import has_starting_weights, with_starting_weights
 from camac_dra.utils.config.code_settings import find_code_settings
 from camac_dra.utils.config.requirements import check_requirements, estimate_evaluation
-from camac_dra.utils.errors import CamacError, OutOfTimeError
+from camac_dra.utils.errors import CamacError, OutOfTimeError, counted
 from camac_dra.utils.schema.algorithms import AUCTION_PPO, bidding_spec
 from camac_dra.utils.time_limit import check_time_left, duration, time_limit
 
@@ -135,7 +135,7 @@ class AllocationTask(Task):
     def describe(self) -> str:
         """Return the number of resources."""
         count = self.config.environment.num_resources
-        return f"on {count} resource{'s' * (count > 1)}"
+        return f"on {counted(count, 'resource')}"
 
     def compare(
         self, policy: RequestPolicy, heuristics: Sequence[str], run: str, learning: RequestPolicy | None

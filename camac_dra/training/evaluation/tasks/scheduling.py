@@ -23,7 +23,7 @@ from camac_dra.training.evaluation.tasks.allocation import AllocationTask
 from camac_dra.training.evaluation.tasks.baseline_results import BaselineResults
 from camac_dra.training.evaluation.tasks.task import BaselineKind
 from camac_dra.training.evaluation.workers.spreading import Planned, can_send, current_queue
-from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.errors import ConfigurationError, counted
 from camac_dra.utils.machine import available_cores
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.algorithms import AUCTION_PPO
@@ -113,7 +113,7 @@ class SchedulingTask(AllocationTask):
     def describe_comparison(self, heuristics: Sequence[str]) -> str:
         """Return the numbers of baselines and shops."""
         count = self._num_test_shops()
-        return f"Comparing with {len(heuristics)} baselines on {count} shop{'s' * (count > 1)}"
+        return f"Comparing with {len(heuristics)} baselines on {counted(count, 'shop')}"
 
     def describe_deployment(self) -> str | None:
         """Name the deployed shop, if the file has others."""

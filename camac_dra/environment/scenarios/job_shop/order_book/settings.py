@@ -13,9 +13,8 @@ from camac_dra.environment.scenarios.job_shop.order_book.history import (
     training_variation,
 )
 from camac_dra.environment.scenarios.job_shop.order_book.random_shops import random_order_book
-from camac_dra.environment.scenarios.job_shop.order_file import counted
 from camac_dra.environment.scenarios.job_shop.shop_settings import ShopSettings
-from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.errors import ConfigurationError, counted
 from camac_dra.utils.schema.base import CountOrZero
 from camac_dra.utils.shop import Shop
 
