@@ -31,8 +31,7 @@ from camac_dra.environment.observations.row_space import RowSpace
 from camac_dra.environment.request_reader import RequestReader
 from camac_dra.environment.rewards.metrics import Totals, compute_episode_metrics
 from camac_dra.environment.rewards.objective import Objective, drawn_weights
-from camac_dra.environment.rewards.reward import Preferences, Rewarder
-from camac_dra.environment.rewards.switching import switched_shares
+from camac_dra.environment.rewards.reward import Preferences, Rewarder, switched_shares
 from camac_dra.environment.settings import environment_section, generators
 from camac_dra.environment.state import EnvironmentState, Outcome, repeated
 from camac_dra.environment.step import Step, build_state

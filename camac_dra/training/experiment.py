@@ -158,7 +158,7 @@ class Experiment(AbstractContextManager["Experiment"]):
                 wait_for_training_resources(training)
             count, kind = training.num_samplers, training.sampler_kind
             if count:
-                options.display.say(f"Starting {count} {kind}{'s' * (count > 1)} on Ray")
+                options.display.say(f"Starting {counted(count, kind)} on Ray")
             if options.address is None and count > (cores := available_cores()):
                 option = "--training.num_learners" if training.learners_sample else "--num_workers"
                 excess = f"There are more {kind}s ({count}) than cores ({cores}), which slows training down"

@@ -19,7 +19,7 @@ from camac_dra.utils.cluster.actor_watch import ActorWatch
 from camac_dra.utils.cluster.nodes import WAIT_SECONDS
 from camac_dra.utils.cluster.ray_session import in_short, quiet_ray
 from camac_dra.utils.errors import ClusterError, ConfigurationError, FactoryError, WorkerStartError
-from camac_dra.utils.log_forwarding import LogCollector, emit_records
+from camac_dra.utils.logger import LogCollector, emit_records
 from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import seconds_left, time_limit
 

@@ -1,11 +1,14 @@
 """Cooperative, nestable time limits: ``with time_limit(20.0): ...``.
 
 Long-running code polls `seconds_left` and returns a partial result, or calls `check_time_left` to abort.
+A call that cannot poll runs `in_thread`, so that its caller can stop waiting.
 """
 
 import math
+import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -102,3 +105,17 @@ class StepBudget:
         if self._done >= WARMUP_FRACTION * self._steps:
             elapsed = time.monotonic() - self._start_time
             check_time_left(elapsed / self._done * (self._steps - self._done))
+
+
+def in_thread[Result](work: Callable[[], Result]) -> Future[Result]:
+    """Start ``work`` in a daemon thread and return its future."""
+    future: Future[Result] = Future()
+
+    def run() -> None:
+        try:
+            future.set_result(work())
+        except Exception as error:  # noqa: BLE001 (raised in the caller)
+            future.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return future

@@ -12,7 +12,7 @@ from camac_dra import run
 from camac_dra.apps.shop.running_shop.plant import WebShop
 from camac_dra.deployment.plants import WebPlant
 from camac_dra.deployment.plants.kubernetes.api import Api
-from camac_dra.deployment.plants.price_service import PriceService
+from camac_dra.deployment.plants.price_loader import PriceService
 from camac_dra.utils.errors import PlantError
 from camac_dra.utils.urls import keys_in, redact
 from tests.coordination.priced_plants import traced

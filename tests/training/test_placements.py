@@ -14,8 +14,12 @@ from camac_dra.training.evaluation.third_party import rows
 from camac_dra.training.evaluation.third_party.foreign import run_policy
 from camac_dra.training.evaluation.third_party.random_play import RandomPolicy
 from camac_dra.training.evaluation.third_party.reuse import exclusive_episodes, reused_instances
-from camac_dra.training.evaluation.workers.own_workers import EvaluationWorker
-from camac_dra.training.evaluation.workers.spreading import current_queue, dispatch, spreading
+from camac_dra.training.evaluation.workers.spreading import (
+    EvaluationWorker,
+    current_queue,
+    dispatch,
+    spreading,
+)
 from camac_dra.training.experiment import Experiment
 from camac_dra.utils.errors import ConfigurationError
 from tests.environment.rllib_apis import Matching

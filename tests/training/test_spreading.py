@@ -26,7 +26,7 @@ from camac_dra.training.evaluation.third_party import rows
 from camac_dra.training.evaluation.third_party.competition import Champion
 from camac_dra.training.evaluation.third_party.foreign import run_baseline, run_policy
 from camac_dra.training.evaluation.third_party.random_play import RandomPolicy
-from camac_dra.training.evaluation.workers import job_queue, own_workers, spreading
+from camac_dra.training.evaluation.workers import job_queue, spreading
 from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError, OutOfTimeError
@@ -44,7 +44,7 @@ WORKERS = 2
 
 @pytest.fixture(scope="module")
 def actors(ray_session: Any) -> Iterator[list[Any]]:
-    handles = [ray_session.remote(num_cpus=0)(own_workers.EvaluationWorker).remote() for _ in range(WORKERS)]
+    handles = [ray_session.remote(num_cpus=0)(spreading.EvaluationWorker).remote() for _ in range(WORKERS)]
     yield handles
     for handle in handles:
         ray_session.kill(handle)
@@ -57,7 +57,7 @@ def expensive(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(module, "CHEAP_SECONDS", 0.0)
     monkeypatch.setattr(rows, "MIN_PART_SECONDS", 1e-9)
     monkeypatch.setattr(rows, "STARTS_PER_PART", 0)
-    monkeypatch.setattr(own_workers, "MIN_ROW_SECONDS", 0.0)
+    monkeypatch.setattr(spreading, "MIN_ROW_SECONDS", 0.0)
     warn_once.cache_clear()
 
 
@@ -270,7 +270,7 @@ def test_episodes_of_a_lost_worker_are_played_again(ray_session, log, monkeypatc
     trigger = log.with_name("trigger")
     trigger.touch()
     faulty = simulator(log, fault=fault, trigger=str(trigger) if once else None, spared=os.getpid())
-    victims = [ray_session.remote(num_cpus=0)(own_workers.EvaluationWorker).remote() for _ in range(WORKERS)]
+    victims = [ray_session.remote(num_cpus=0)(spreading.EvaluationWorker).remote() for _ in range(WORKERS)]
     pids = ray_session.get([each.__ray_call__.remote(lambda _: os.getpid()) for each in victims], timeout=120)
     try:
         with on(victims):

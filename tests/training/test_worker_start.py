@@ -18,7 +18,7 @@ from camac_dra.run import main
 from camac_dra.training import remote_algorithm
 from camac_dra.training.evaluation.third_party.foreign import run_policy
 from camac_dra.training.evaluation.third_party.random_play import RandomPolicy
-from camac_dra.training.evaluation.workers import own_workers
+from camac_dra.training.evaluation.workers import spreading
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.worker_start import constructor_failure, original_error
 from camac_dra.utils.errors import BusClosedError, FactoryError, FleetError, WorkerStartError
@@ -175,7 +175,7 @@ def test_a_failing_replacement_ends_the_run_with_a_checkpoint(
 def test_an_evaluation_ends_if_a_worker_cannot_build_the_simulator(tmp_path, options) -> None:
     with (
         pytest.raises(WorkerStartError, match=f"^an evaluation worker {MESSAGE}"),
-        own_workers.evaluation_workers(2, run_config(tmp_path, options), None, Display()),
+        spreading.evaluation_workers(2, run_config(tmp_path, options), None, Display()),
     ):
         run_policy(RandomPolicy(), ForeignFactory(SIMULATOR, options, LENGTH), 5, 0)
 

@@ -4,7 +4,7 @@ import logging
 import pickle
 import threading
 
-from camac_dra.utils.log_forwarding import LogCollector, emit_records
+from camac_dra.utils.logger import LogCollector, emit_records
 
 
 def test_records_are_forwarded_once_even_if_their_arguments_do_not_pickle(monkeypatch, caplog):

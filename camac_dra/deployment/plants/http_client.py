@@ -29,7 +29,7 @@ from urllib3.exceptions import HTTPError, InvalidHeader, MaxRetryError
 from urllib3.util import Url, parse_url
 
 from camac_dra.utils.errors import PlantError
-from camac_dra.utils.threads import in_thread
+from camac_dra.utils.time_limit import in_thread
 from camac_dra.utils.urls import keys_in, redact
 
 TIMEOUT = 10.0  # seconds per request, including retries

@@ -16,7 +16,7 @@ from camac_dra.environment.foreign.checked import SETTING
 from camac_dra.environment.foreign.instance import Instance, Recipe
 from camac_dra.environment.foreign.values import describe_value, to_real_array
 from camac_dra.utils.errors import CamacError, ConfigurationError, FactoryError
-from camac_dra.utils.log_forwarding import LogCollector
+from camac_dra.utils.logger import LogCollector
 
 # The requests other than the methods of `Instance`.
 CREATE = "create"

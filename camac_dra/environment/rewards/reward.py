@@ -334,3 +334,13 @@ class Rewarder:
         now, now_without = fair_service(served, demanded, self._unit)
         then, then_without = fair_service(*before, self._unit)
         return now - then, now_without - then_without
+
+
+def switched_shares(last_grants: np.ndarray, grants: np.ndarray, unit: np.ndarray) -> np.ndarray:
+    """Return the grants (B, N, R) of resources that an agent did not have in the previous step.
+
+    They are scaled like the objective: by ``unit`` (R,) and by the number of resources. An agent that had no
+    grant at all does not switch.
+    """
+    is_switch = (last_grants == 0.0) & last_grants.any(axis=2, keepdims=True)
+    return grants * is_switch / (unit * len(unit))

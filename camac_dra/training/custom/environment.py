@@ -11,7 +11,7 @@ from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.environment.adapters.sequential import SequentialEnvironment
 from camac_dra.environment.rewards.metrics import Totals
 from camac_dra.environment.rewards.objective import Objective
-from camac_dra.environment.rewards.switching import switched_shares
+from camac_dra.environment.rewards.reward import switched_shares
 from camac_dra.environment.state import StepOutcome
 from camac_dra.environment.step import Step
 from camac_dra.environment.vector_environment import VectorEnvironment

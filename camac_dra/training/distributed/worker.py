@@ -24,7 +24,7 @@ from camac_dra.training.metrics import Counters
 from camac_dra.training.rollout.sampling import EnvironmentFactory, EnvRunner
 from camac_dra.utils.cluster.work_time import WORK_CLOCK, WorkTime
 from camac_dra.utils.errors import PeerLostError
-from camac_dra.utils.log_forwarding import LogCollector
+from camac_dra.utils.logger import LogCollector
 from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import time_limit
 

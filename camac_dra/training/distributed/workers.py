@@ -32,7 +32,7 @@ from camac_dra.training.rollout.sampling import EnvironmentFactory
 from camac_dra.training.rollout.worker_pool import SAMPLE_TIMEOUT, STRAGGLER_TIMEOUT, WorkerPool
 from camac_dra.utils.cluster.ray_session import in_short
 from camac_dra.utils.errors import ClusterError
-from camac_dra.utils.log_forwarding import emit_records
+from camac_dra.utils.logger import emit_records
 from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import seconds_left
 

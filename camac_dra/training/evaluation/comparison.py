@@ -22,8 +22,7 @@ from camac_dra.training.evaluation.result import ComparisonResult
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.tasks.baselines import baselines_in_background
 from camac_dra.training.evaluation.third_party.competition import Champion, comparable_score
-from camac_dra.training.evaluation.workers.own_workers import evaluation_workers
-from camac_dra.training.evaluation.workers.spreading import Planned
+from camac_dra.training.evaluation.workers.spreading import Planned, evaluation_workers
 from camac_dra.training.starting_weights import with_starting_weights
 from camac_dra.utils.config.requirements import check_requirements, estimate_evaluation
 from camac_dra.utils.errors import ConfigurationError

@@ -1,10 +1,12 @@
-"""The choice of a run's TensorBoard curves, and their tags."""
+"""The choice of a run's TensorBoard curves, their tags, and the episodes behind each point."""
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Any
 
 from camac_dra.environment.score_metric import GAP, SHARED_METRICS, TARDINESS, ScoreMetric
+from camac_dra.training.evaluation.episodes import validation_episodes
+from camac_dra.utils.schema import Config
 
 OVERVIEW = "0_overview"  # sorts before all other groups
 TRAINING_REWARD = f"{OVERVIEW}/4_training_reward"
@@ -15,6 +17,9 @@ _DECLARED_TAGS = {"utilisation": "5_utilisation", "waited": "6_waited"}  # only 
 _SOURCES = {"avg_reward": "reward", "std_reward": "reward"}  # the shared metrics behind derived ones
 _CRITIC_METRICS = ("value_loss", "explained_variance")
 _DECIMALS = 9  # rounding noise around zero would be drawn as an erratic curve
+
+MIN_POINTS = 10  # per curve; previews are added if fewer validations are scheduled
+PREVIEWS = 12
 
 
 @dataclass(frozen=True)
@@ -62,3 +67,33 @@ class CurveSelection:
             tags |= _SCORE_TAGS
         values = {tag: metrics[name] for name, tag in tags.items() if name in metrics and self.shows(name)}
         return {f"{OVERVIEW}/{tag}": round(value, _DECIMALS) for tag, value in (minimised | values).items()}
+
+
+@dataclass(frozen=True)
+class CurveBudget:
+    """The episodes that a run may spend on previews, which are evaluations only for the curves."""
+
+    share: float  # ratio of preview episodes to training episodes
+    min_episodes: int  # per preview
+
+    def preview_episodes(self, config: Config) -> int:
+        """Return the episodes of a preview: at most a validation's, and 0 if the run is too short for any."""
+        num_episodes = config.training.num_episodes
+        if num_episodes < MIN_POINTS:
+            return 0
+        affordable = max(int(self.share * num_episodes / PREVIEWS), self.min_episodes)
+        return min(affordable, validation_episodes(config))
+
+    def episodes(self, config: Config) -> int:
+        """Return the episodes behind every point of a run's overview curves, and behind its rival's line."""
+        return self.preview_episodes(config) or validation_episodes(config)
+
+    def shows_validations(self, config: Config) -> bool:
+        """Return whether validations are points of the overview curves, which needs the same episodes."""
+        return self.episodes(config) == validation_episodes(config)
+
+
+# A training episode costs several times more, and four episodes in a batch cost little more than one.
+BUILT_IN_BUDGET = CurveBudget(share=0.3, min_episodes=4)
+# The simulator may take nearly all of the time.
+THIRD_PARTY_BUDGET = CurveBudget(share=0.05, min_episodes=0)

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import get_args
 
 from camac_dra.environment.heuristic import RequestPolicy
-from camac_dra.training.evaluation.curve_budget import MIN_POINTS, PREVIEWS
+from camac_dra.training.evaluation.curve_selection import MIN_POINTS, PREVIEWS
 from camac_dra.training.evaluation.episodes import selection_seed
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.tasks.task import BaselineKind, Task

@@ -33,7 +33,7 @@ from camac_dra.training.persistence.run_directory import (
 from camac_dra.training.persistence.stores import Store
 from camac_dra.utils.errors import CamacError, CheckpointError, OutputError, first_line
 from camac_dra.utils.file_handler import atomic_directory, atomic_write_bytes
-from camac_dra.utils.threads import in_thread
+from camac_dra.utils.time_limit import in_thread
 
 LEASE = ".lease"
 RENEW_SECONDS = 2.0  # interval between lease renewals

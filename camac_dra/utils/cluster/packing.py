@@ -142,7 +142,7 @@ def _summary(layout: Layout, selection: Selection, manifest: Manifest) -> str:
     for folder in layout.targets:
         if sizes := {file: size for file, size in selection.files.items() if file.is_relative_to(folder)}:
             names = format_some_names(str(file.relative_to(folder)) for file in sizes)
-            count = f"{counted(len(sizes), 'file')}"
+            count = counted(len(sizes), "file")
             parts.append(f"{count} of {folder} ({size_text(sum(sizes.values()))}: {names})")
     parts += [f"{file} ({size_text(size)})" for file, size in selection.data.items()]
     compared = {named.compared or "" for named in manifest.paths.values()}

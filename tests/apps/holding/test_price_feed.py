@@ -20,7 +20,7 @@ from camac_dra.apps.holding.deployment.price_feed import PriceFeed
 from camac_dra.apps.holding.prices import HISTORY
 from camac_dra.coordination.live_price import Fault
 from camac_dra.deployment.plants import http_client, price_loader
-from camac_dra.deployment.plants.price_service import PriceService
+from camac_dra.deployment.plants.price_loader import PriceService
 from camac_dra.deployment.runtime.connection import open_plant
 from camac_dra.tables.io.formats import from_json
 from camac_dra.tables.io.json_records import SeriesChoice

@@ -28,7 +28,7 @@ from camac_dra.tables.orders import Orders, read_order_frame, read_orders
 from camac_dra.utils.errors import ConfigurationError, check_instance, check_one_of, format_some_names
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.shop import Schedule, Shop
-from camac_dra.utils.threads import in_thread
+from camac_dra.utils.time_limit import in_thread
 
 DEFAULT_CHECKPOINT = "builtin:order_book"
 MAX_EFFORT = 1_000

@@ -30,7 +30,7 @@ from camac_dra.deployment.plants.kubernetes.workloads import ROUNDING, UNFINISHE
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import PlantError
 from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.threads import in_thread
+from camac_dra.utils.time_limit import in_thread
 
 BARE_POD_WINDOW = 600.0  # seconds after a bare pod during which another is expected
 MIN_TURN_SECONDS = 1.5  # the Job controller needs a second to react to a namespace's turn

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from camac_dra.utils.config.validation import warn_once
-from camac_dra.utils.log_forwarding import LogCollector
+from camac_dra.utils.logger import LogCollector
 
 
 @dataclass(frozen=True)

@@ -179,7 +179,7 @@ class ScheduleComparison(Comparison):
         return PageSection(heading, [meaning], table=table)
 
     def _title(self) -> str:
-        shops = f"{counted(self.num_available, 'shop')}"
+        shops = counted(self.num_available, "shop")
         if self.num_episodes < self.num_available:
             shops = f"The first {self.num_episodes} of {shops} (training.evaluation_episodes)"
         if self.is_history:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from camac_dra.models.heuristics import heuristics_of, make_heuristic
 from camac_dra.training.evaluation.background.baseline_cache import Result, cache_file, load, store
-from camac_dra.training.evaluation.curve_budget import BUILT_IN_BUDGET
+from camac_dra.training.evaluation.curve_selection import BUILT_IN_BUDGET
 from camac_dra.training.evaluation.episodes import (
     Reference,
     evaluate,

@@ -26,7 +26,7 @@ from camac_dra.training.evaluation.episodes import EvaluationResult, Reference, 
 from camac_dra.training.evaluation.ledger import strongest
 from camac_dra.utils.child_process import EXIT_SECONDS, ChildProcess
 from camac_dra.utils.errors import CamacError
-from camac_dra.utils.log_forwarding import LogCollector, emit_records
+from camac_dra.utils.logger import LogCollector, emit_records
 from camac_dra.utils.machine import keep_freed_memory
 from camac_dra.utils.schema import Config, ModelConfig
 from camac_dra.utils.time_limit import check_time_left, time_limit

@@ -17,8 +17,7 @@ from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import CUSTOM_AUCTION_CAVEAT, Heuristic, RequestPolicy, heuristics_of
 from camac_dra.training.evaluation.background.baseline_jobs import OPTIMUM, BaselineJob, is_wanted
-from camac_dra.training.evaluation.curve_budget import BUILT_IN_BUDGET
-from camac_dra.training.evaluation.curve_selection import CurveSelection
+from camac_dra.training.evaluation.curve_selection import BUILT_IN_BUDGET, CurveSelection
 from camac_dra.training.evaluation.episodes import (
     EvaluationResult,
     deciding_metric,

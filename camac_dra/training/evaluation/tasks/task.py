@@ -12,8 +12,7 @@ import numpy as np
 from gymnasium.vector.utils import batch_space
 
 from camac_dra.environment.score_metric import ScoreMetric
-from camac_dra.training.evaluation.curve_budget import THIRD_PARTY_BUDGET, CurveBudget
-from camac_dra.training.evaluation.curve_selection import CurveSelection
+from camac_dra.training.evaluation.curve_selection import THIRD_PARTY_BUDGET, CurveBudget, CurveSelection
 from camac_dra.training.evaluation.cut_off import describe_unplayed
 from camac_dra.training.evaluation.held_out import UNAUDITED, DataAudit
 from camac_dra.training.evaluation.workers.spreading import Planned
