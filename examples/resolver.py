@@ -6,7 +6,10 @@ Expect a table after about a minute. The resolver decides for the agents and the
 has a fairness near 0.6, against 0.97 with the default resolver.
 
 Requests and grants are (B, N, R): environments, agents, resources. ``capacity`` is (B, K, R), for the K
-``groups`` of agents that share a limit. docs/coordination.md has the rules.
+``groups`` of agents that share a limit. A function that accepts ``weights`` or ``order`` also receives each
+agent's value per unit, or the order of arrival. Grants above a request or a capacity are scaled down. With
+claims, B is 1, and R counts the resources claimed in this step, in no fixed order. docs/coordination.md has
+the other rules.
 """
 
 from typing import Any
