@@ -23,7 +23,6 @@ from camac_dra.utils.config.config_loader import build_config
 from experiments.benchmarks._schedule_checker import checked_makespans, read_rows
 from tests.environment.scenarios.job_shop.test_dynamics import awkward_orders
 from tests.recipes import Recipe
-from tests.test_readme import TEXTS, commands
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")  # RLlib's own
 SHORT = (
@@ -163,8 +162,7 @@ def test_own_orders_give_a_schedule_for_every_policy(trained, orders):
 
 def test_the_manuals_orders_are_done_when_the_longer_one_is(trained, ray_cluster, tmp_path, monkeypatch):
     """The short order leaves the mill before the long one needs it."""
-    recipe = Recipe("docs/job_shop.md", "Your own orders")
-    assert recipe.commands[0] in commands(TEXTS["README.md"])
+    recipe = Recipe("docs/apps/shops.md", "Your own orders")
     monkeypatch.chdir(tmp_path)
     (tmp_path / "orders.csv").write_text(recipe.block("csv"))
     paths = {"runs/NAME": trained[0], "examples/routes.csv": "orders.csv"}

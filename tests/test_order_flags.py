@@ -224,7 +224,7 @@ def test_a_subclass_still_selects_its_data_with_data_options():
 
 @pytest.mark.slow
 def test_the_example_of_the_manual_is_read(root):
-    page = (root / "docs" / "orders.md").read_text()
+    page = (root / "docs/apps/orders.md").read_text().split("## The table of orders\n")[1]
     Path("example.csv").write_text(page.split("```")[1].removeprefix("csv\n"))
     (shop,) = OrderFile(orders="example.csv", now="2024-03-04T06:00").read()
     assert (shop.time.tolist(), shop.due.tolist()) == ([60, 240, 300, 100], [42 * 60, 8 * 60])

@@ -30,7 +30,7 @@ def test_tutorial_prints_the_documented_output(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    page = (root / "docs" / "tutorial.md").read_text(encoding="utf-8")
+    page = (root / "docs" / "apps" / "carbon.md").read_text(encoding="utf-8")
     for source, target in re.findall(r"^cp (\S+) (\S+)$", page, re.MULTILINE):
         shutil.copy(root / source, tmp_path / target)
     monkeypatch.chdir(tmp_path)

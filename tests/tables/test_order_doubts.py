@@ -485,7 +485,7 @@ def test_a_refusal_names_its_cause(text, options, message):
 
 
 def test_the_manuals_recipe_joins_orders_and_routes():
-    manual = (ROOT / "docs" / "orders.md").read_text()
+    manual = (ROOT / "docs" / "apps" / "orders.md").read_text()
     recipe = re.search(r"### Routes in a second table.*?```python\n(.*?)```", manual, re.DOTALL)[1]
     orders = "order,product,quantity,due\n007,01,10,90\n007,02,5,90\n007,02,1,99\n8,01,1,60\n"
     Path("orders.csv").write_text(orders)

@@ -12,7 +12,7 @@ from camac_dra.utils.errors import TraceError
 
 FIELDS = "Account,Submit,Start,End,Timelimit,AllocTRES"
 HOUR = 3600
-# The same jobs from Slurm 22.05, exported with the command in docs/tables.md and in three other ways.
+# The same jobs from Slurm 22.05, exported with the command in docs/apps/capacity.md and in three other ways.
 EXPORTS = Path(__file__).parent / "sacct"
 
 
@@ -187,7 +187,7 @@ def test_real_exports(name, cpu_seconds):
 
 def test_the_documented_command_asks_for_the_fields_of_the_real_export():
     header = (EXPORTS / "documented.txt").read_text().splitlines()[0]
-    manual = Path(__file__).parents[2] / "docs" / "tables.md"
+    manual = Path(__file__).parents[2] / "docs" / "apps" / "capacity.md"
     assert f"--format {header.replace('|', ',')} " in manual.read_text()
 
 

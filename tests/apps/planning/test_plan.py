@@ -328,7 +328,7 @@ def test_team_names_are_escaped_in_the_html_report(tmp_path: Path) -> None:
 
 
 def test_documentation_example_runs(root: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    (code,) = re.findall(r"```python\n(.*?)```", (root / "docs" / "plan.md").read_text(), re.DOTALL)
+    (code,) = re.findall(r"```python\n(.*?)```", (root / "docs/apps/capacity.md").read_text(), re.DOTALL)
     exec(code, {})
     assert capsys.readouterr().out == re.findall(r"# (\S+)\n", code)[0] + "\n"
 

@@ -95,7 +95,7 @@ def test_only_a_gantt_chart_is_replaced():
 
 
 def test_the_manuals_examples_run():
-    recipe = Recipe("docs/schedule.md", "One plan for your orders")
+    recipe = Recipe("docs/apps/orders.md", "One plan for your orders")
     Path("orders.csv").write_text(recipe.block("csv"))
     _, mid_shift = recipe.commands
     screen = command(*mid_shift)

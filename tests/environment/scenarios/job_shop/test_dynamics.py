@@ -252,6 +252,8 @@ def test_manufacturing_warns_if_its_episode_cuts_orders_off(caplog):
     assert "Set it to 170" in caplog.text
 
 
-def test_the_manual_explains_every_feature(root):
-    page = (root / "docs" / "job_shop.md").read_text()
-    assert [name for name, meaning in FEATURES.items() if f"| `{name}` | {meaning} |" not in page] == []
+def test_the_manual_links_to_the_meanings_of_the_features(root):
+    source = "camac_dra/environment/scenarios/job_shop/features.py"
+    assert f"(../../{source})" in (root / "docs/apps/shops.md").read_text("utf-8")
+    code = (root / source).read_text("utf-8")
+    assert [name for name, meaning in FEATURES.items() if meaning not in code] == []

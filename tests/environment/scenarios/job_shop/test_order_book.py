@@ -261,9 +261,11 @@ def test_tuning_repairs_bad_constants_and_plays_as_the_environment_does():
     assert tuned.arrival == 0.0
 
 
-def test_the_manual_explains_every_feature(root):
-    page = (root / "docs" / "order_book.md").read_text()
-    assert [name for name, meaning in FEATURES.items() if f"| `{name}` | {meaning} |" not in page] == []
+def test_the_manual_links_to_the_meanings_of_the_features(root):
+    source = "camac_dra/environment/scenarios/job_shop/order_book/features.py"
+    assert f"(../../{source})" in (root / "docs/apps/shops.md").read_text("utf-8")
+    code = (root / source).read_text("utf-8")
+    assert [name for name, meaning in FEATURES.items() if meaning not in code] == []
 
 
 def test_the_features_keep_the_values_that_the_shipped_agents_learned_from(tmp_path):

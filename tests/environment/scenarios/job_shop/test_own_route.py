@@ -25,9 +25,11 @@ def started(path, text, **options):
     return env
 
 
-def test_the_manual_lists_the_features(root):
-    page = (root / "docs/talking_shop.md").read_text("utf-8")
-    assert "".join(f"| `{name}` | {text} |\n" for name, text in ROUTE_FEATURES.items()) in page
+def test_the_manual_links_to_the_meanings_of_the_features(root):
+    source = "camac_dra/environment/scenarios/job_shop/own_route.py"
+    assert f"(../../{source})" in (root / "docs/apps/shops.md").read_text("utf-8")
+    code = (root / source).read_text("utf-8")
+    assert [name for name, meaning in ROUTE_FEATURES.items() if meaning not in code] == []
 
 
 def test_an_order_sees_its_unfinished_operations_in_mean_times(tmp_path):
