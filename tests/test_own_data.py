@@ -51,7 +51,7 @@ def flow_shop(num_orders):
 
 @pytest.mark.slow
 def test_own_orders_in_manufacturing(run):
-    recipe = Recipe("docs/scenarios/manufacturing.md", "Your own orders")
+    recipe = Recipe("docs/scenarios.md", "Your own orders")
     training, evaluation = recipe.commands
     Path("orders.csv").write_text(recipe.block("csv"))
     screen, stored, rows = run(
@@ -80,7 +80,7 @@ def test_own_orders_in_manufacturing(run):
 
 @pytest.mark.slow
 def test_own_pods(run):
-    recipe = Recipe("docs/scenarios/cloud.md", "Your own pods")
+    recipe = Recipe("docs/scenarios.md", "Your own pods")
     training, evaluation = recipe.commands
     Path("pods.csv").write_text(recipe.block("csv"))
     small = "--environment.num_agents 2 --environment.max_episode_length 54 --training.evaluation_episodes 2"
@@ -191,7 +191,7 @@ def test_the_shipped_configurations_have_room_for_their_data(name, size):
 
 @pytest.mark.slow
 def test_own_chain(run):
-    (words,) = Recipe("docs/scenarios/supply_chain.md", "Your own chain").commands
+    (words,) = Recipe("docs/scenarios.md", "Your own chain").commands
     words[-1] = words[-1].replace("{", "{demand_deviation: 0, ")
     _, _, rows = run(["evaluate", *words], "--policy what_was_sold --heuristics none --episodes 1")
     # Both stocks fall to 10 and stay there. The factory buys material from the third of 30 periods.

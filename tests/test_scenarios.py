@@ -16,7 +16,7 @@ from camac_dra.environment import VectorEnvironment, parallel_env
 from camac_dra.run import MAIN_JOB, main
 from camac_dra.utils.config.config_loader import build_config, scenarios
 
-FIELDS = {page.stem for page in (Path(__file__).parents[1] / "docs" / "scenarios").glob("*.md")}
+FIELDS = {"cloud", "edge", "iot", "manufacturing", "smart_grid", "supply_chain"}
 SHORT = {name: {"environment.max_episode_length": 24} for name in scenarios()}
 SHORT["smart_grid"]["environment.dynamics.sessions.slot_minutes"] = 60.0  # an episode is a day
 each = pytest.mark.parametrize("name", sorted(scenarios()))
@@ -40,9 +40,7 @@ def test_scenarios_command_lists_the_built_in_scenarios(capsys: pytest.CaptureFi
 def test_docs_list_every_scenario(root: Path) -> None:
     page = (root / "docs" / "scenarios.md").read_text()
     for name, (about, _) in scenarios().items():
-        assert re.search(
-            rf"^\| \[{name}\]\([\w/]+\.md\) \| {re.escape(about.problem)} \|$", page, re.MULTILINE
-        )
+        assert re.search(rf"^\| \[{name}\]\([\w#.-]+\) \| {re.escape(about.problem)} \|$", page, re.MULTILINE)
 
 
 @pytest.mark.slow

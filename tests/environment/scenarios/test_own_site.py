@@ -27,7 +27,7 @@ HEADER = "station_id,arrival,departure,amount,estimated_departure"
 CALIFORNIA = "America/Los_Angeles"
 SESSIONS = "environment.dynamics.sessions"
 LIMITS = {"environment.resource_limits.power": 80.0, "environment.constraints.agent_limits.power": 30.0}
-RECIPE = Recipe("docs/scenarios/smart_grid.md", "Your own site")
+RECIPE = Recipe("docs/scenarios.md", "Your own site")
 
 
 @pytest.fixture(autouse=True)
