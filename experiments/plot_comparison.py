@@ -1,6 +1,6 @@
 """Plot each policy's share of the clairvoyant optimum from a comparison file.
 
-Run it with ``python experiments/plot_comparison.py runs/NAME/comparison.json docs/default_problem.png``, or
+Run it with ``python experiments/plot_comparison.py runs/NAME/comparison.json comparison.png``, or
 with the file that ``experiments/benchmarks/learning.py --json`` wrote. Bars are shares of the optimum;
 whiskers are 95 % intervals of the interquartile mean of the episodes' shares.
 """

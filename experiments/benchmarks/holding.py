@@ -1,6 +1,6 @@
 """Measure the saving from holding whole jobs, on public job logs.
 
-Run it with ``python experiments/benchmarks/holding.py --logs DIR``; docs/holding.md describes the method.
+Run it with ``python experiments/benchmarks/holding.py --logs DIR``.
 A backfilled schedule is chaotic, so each seed shifts every submission by up to a minute. DIR holds:
 
 - thetagpu.csv.gz, with a pool of 24 nodes: Argonne Leadership Computing Facility, in DIR-LAB/lumos.
@@ -11,6 +11,11 @@ A backfilled schedule is chaotic, so each seed shifts every submission by up to 
 
 Earth's jobs are rebuilt from four repeating weeks of counts, and only those of 8 GPUs or more wait. The
 counts do not say which job ends: "Earth" assumes the oldest, and "long jobs" the newest.
+
+It replays 16 weeks with California's marginal emissions from 3 May 2021, and a patience of 12 hours. The last
+twelve hold jobs, and are scored by CO2 per unit-hour. Intervals do not cover the choice of the weeks. For
+Great Britain, whose data are by Electricity Maps, pass ``--price FILE --monday 2023-05-01T00:00+01:00``. That
+series informed the forecaster, but none of the policy's constants.
 """
 
 import argparse
@@ -129,7 +134,7 @@ def _parse_options() -> argparse.Namespace:
     logs = [options.logs / log.file for log in LOGS.values()] if options.logs else []
     for path in (options.price, *logs):
         if not path.exists():
-            parser.error(f"{path}: not found; see docs/holding.md")
+            parser.error(f"{path}: not found; the docstring of holding.py lists the files")
     return options
 
 

@@ -4,6 +4,18 @@ Run it with ``python experiments/benchmarks/job_shop.py [--only PART ...] [--see
 [--quick] [--json FILE]`` on idle cores. Finished measurements are kept in the output folder, so the same
 command resumes; delete it after a change. Every makespan comes from a schedule file that `_schedule_checker`
 has passed.
+
+All settings were chosen on random shops. Uncertain times use the first three Taillard shops of each size,
+with one draw for all policies. The agents train on exact times, and gaps refer to the best known makespan for
+the planned times. A dominant machine has 2, 5 or 10 times the usual times, in 40 new shops.
+
+The published gaps in docs/results.md are for one greedy pass, against best known makespans that may differ
+slightly from ours:
+
+- L2D, ScheduleNet and Gumbeldore: table 3 of "Towards Generalizable Multi-Policy Optimization with
+  Self-Evolution for Job Scheduling" (NeurIPS 2025). Gumbeldore's eight sizes there average 8.1, and table 2
+  of ScheduleNet's own paper, arXiv 2106.03051, gives 15.4.
+- Self-Labeling: output/Results.xlsx in AndreaCorsini1/SelfLabelingJobShop.
 """
 
 import json

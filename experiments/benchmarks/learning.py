@@ -1,4 +1,4 @@
-"""Train several seeds of one configuration, and compare them with the heuristics and the optimum.
+r"""Train several seeds of one configuration, and compare them with the heuristics and the optimum.
 
 Run it with ``python experiments/benchmarks/learning.py [--config FILE] [--seeds N] [--minutes M] [--quick]
 [--json FILE]``. The seeds train sequentially in this process, as ``python -m camac_dra.run`` does with
@@ -10,6 +10,12 @@ A method's score is its share of the clairvoyant optimum: the interquartile mean
 a stratified bootstrap 95 % interval (Agarwal et al. 2021). The ratio of the totals is shown too. The line
 below the table gives the lead of the seeds' mean, on the same episodes, over the best heuristic with the same
 decision mode (alone, together or centrally).
+
+docs/results.md has the graph networks at about a quarter of their training time, for seeds 0 to 2:
+
+    python -m camac_dra.run --config gnn --training.seed 0 --training.num_episodes 640 \
+        --model.learning_rate 0.002 --training.fragment_length 25 --training.batch_size 1024 \
+        --training.num_epochs 2 --training.evaluation_interval 40
 """
 
 import os

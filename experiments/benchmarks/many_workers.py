@@ -9,6 +9,10 @@ figures come from the simulator's own log of steps:
 - busy: the workers' share of time in steps, from their first step to the last iteration.
 
 Networks, learning and Ray run on the machine's real cores, and there are no network delays.
+
+Each worker trains for 20 episodes of 100 steps. Iterations grow with the workers, and larger iterations make
+fewer updates from the same steps, so quality need not follow the speedup. In the uneven cases, each episode
+draws its speed from a log-normal distribution.
 """
 
 import argparse

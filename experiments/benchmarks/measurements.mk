@@ -1,25 +1,26 @@
-# The command behind each measurement in the docs; `make measurements` runs them all.
+# The command behind each measurement in docs/results.md; `make measurements` runs them all.
 # At the end, it lists missed targets, skipped parts, and training runs that were cut short.
+# Each writes NAME.txt and NAME.json, and some a chart.
 # A measurement is done once its NAME.txt is in OUT, so a second call resumes. Delete the file to repeat it.
 
 PYTHON ?= python
 OUT ?= runs/measurements
 $(if $(word 2,$(OUT)),$(error OUT must not contain spaces))
-# A folder with Alibaba's cluster trace adds the published cluster to `cloud`; see docs/scenarios/cloud.md.
+# A folder with Alibaba's cluster trace adds the published cluster to `cloud`; see scenarios/cloud.py.
 OPENB ?=
 # Paths of job logs for `whole_jobs`; without them it generates one.
 JOB_LOGS ?=
-# A folder with the four logs of `holding`; see docs/holding.md.
+# A folder with the four logs of `holding`; see holding.py.
 HOLDING_LOGS ?=
-# A folder with further price series for `prices`; see docs/price_results.md.
+# A folder with further price series for `prices`; see prices.py.
 PRICES ?=
-# A folder with the factories' orders and the flexible shops for `order_book`; see docs/order_book_results.md.
+# A folder with the factories' orders and the flexible shops for `order_book`; see order_book.py.
 ORDER_BOOKS ?=
-# An interpreter that has PyJobShop adds CP-SAT to `schedule`; see docs/schedule.md.
+# An interpreter that has PyJobShop adds CP-SAT to `schedule`; see schedule.py.
 PYJOBSHOP ?=
-# An interpreter that has BenchMARL adds its MAPPO to `third_party`; see docs/benchmarks.md.
+# An interpreter that has BenchMARL adds its MAPPO to `third_party`; see third_party.py.
 BENCHMARL ?=
-# A checkout of another release adds its speed to `neighbours`; see docs/neighbours.md.
+# A checkout of another release adds its speed to `neighbours`.
 RELEASE ?=
 
 # These measure results, not time, and run two at a time.

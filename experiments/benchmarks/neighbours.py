@@ -1,4 +1,4 @@
-"""Agents that talk in a user's simulator: the tables in docs/neighbours.md and docs/conflicts.md.
+"""Agents that talk in a user's simulator: messages and conflicts in docs/results.md.
 
     python experiments/benchmarks/neighbours.py [--only junction] [--release FOLDER]
 

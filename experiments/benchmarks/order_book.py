@@ -3,7 +3,24 @@
 Run it with ``python experiments/benchmarks/order_book.py [--books DIR] [--only PART ...] [--seeds S ...]
 [--output DIR] [--quick] [--json FILE]`` on idle cores. Finished measurements are kept in the output folder,
 so the same command resumes; delete it after a change. Every result comes from a schedule file that
-`_schedule_checker` has passed. docs/order_book_results.md describes the files in ``--books``.
+`_schedule_checker` has passed.
+
+Each seed trains with ``--config order_book`` and adapts with ``--config own_shop``, both with exact times.
+Settings were chosen on other random shops, and on the factories' earlier halves. The baselines are tuned on
+the earlier half for each noise level, and on random shops for exact times. ``own_shop`` stops early in the
+circuit-board factory; ``--training.num_episodes 15360`` narrows the spread of its seeds. It all takes about
+three hours.
+
+``--books`` holds these tables of orders, none of which the shipped agents saw:
+
+- machining_tight.csv: 225 orders from D. Levy (2014), "Production Analysis with Process Mining Technology",
+  4TU.ResearchData, doi:10.4121/uuid:68726926-5ac5-4fab-b873-ee76ea412399. The log has routes and hours. We
+  derived alternatives and families from its parts, and stretched hours in place of shifts. An order arrives
+  on the Monday before its first report, and is due after a third of its real lead time.
+- circuit_boards_tight.csv: four order books from S1ang0/NEAT_THFS (MIT). Due dates allow for two shifts of
+  three, and orders arrive five days before them. A family may run on several lines at once.
+- flexible.csv.gz: Brandimarte (1993) and Hurink et al. (1994), unchanged, with the bounds of
+  XiangjieXiao/ReSched (MIT). Those bounds are old, so the gaps are no records.
 """
 
 import time

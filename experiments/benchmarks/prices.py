@@ -4,8 +4,30 @@ Run it with ``python experiments/benchmarks/prices.py --data DIR``. Without ``--
 series are used. Each finished seed is kept in ``--output``, so the same command resumes. Empty that folder
 after changing the code.
 
-DIR holds the series of docs/price_results.md as NAME.csv.gz, with an hourly ``time`` in UTC, ``price`` and,
+DIR holds the series that are named below as NAME.csv.gz, with an hourly ``time`` in UTC, ``price`` and,
 for PJM, ``forecast``. demand_snowflake_2023.csv.gz has ``time``, ``team`` and ``vms``.
+
+- Carbon in Germany and Great Britain (carbon_de_2023, carbon_gb_2023) is from Electricity Maps.
+- Day-ahead prices are from SMARD (Bundesnetzagentur) for dayahead_de_2024, and from ENTSO-E for
+  dayahead_fr_2022 and dayahead_es_2024. realtime_pjm_2025_13weeks is PJM's Western Hub.
+- The demand is from Snowflake-Labs/shavedice-dataset (CC BY 4.0).
+- ``--only unseen`` needs carbon_ontario_2023, carbon_texas_2023, carbon_victoria_2023,
+  price_new_south_wales_2023, price_new_york_2023 and price_tokyo_2023. They are from
+  HewlettPackard/sustain-cluster, which credits Electricity Maps (we use the life-cycle intensity), GridStatus
+  and the market operators.
+
+Each series gives four weeks of history from 4 May, and the next twelve are held out; PJM has about nine.
+Demand, deadlines and capacity are the carbon job's. No work arrives within a deadline of the end, except in
+the carbon job. The seeds share one training run per series, except in the carbon job and with Snowflake's
+demand. With ``--jobs 2``, it takes about 75 minutes.
+
+Settings were chosen on May, on the European series before June and from 24 August, and on 24 summers of other
+years or regions from sustain-cluster. Variants of the design were scored on the held-out weeks of the first
+eight series. The unseen ones were scored once, after all settings were fixed.
+
+Tomorrow's prices are known from 13:00, which is hypothetical except in the three day-ahead series. The
+planner follows a single forecast, although it could use the agents' scenarios too. The fourfold rise comes
+halfway through four held-out weeks. Other demand and faults use four weeks of california_2021.
 """
 
 import argparse
@@ -192,7 +214,7 @@ def _parse_arguments() -> argparse.Namespace:
 def _check_files(cases: list[Case], data: Path) -> None:
     names = {case.problem.series for case in cases if case.problem is not None} - SHIPPED.keys()
     if missing := [f"{name}.csv.gz" for name in sorted(names) if not (data / f"{name}.csv.gz").exists()]:
-        raise SystemExit(f"{data} lacks {', '.join(missing)}; docs/price_results.md describes the files")
+        raise SystemExit(f"{data} lacks {', '.join(missing)}; --help describes the files")
 
 
 def main() -> None:

@@ -3,6 +3,17 @@
 Run it with ``python experiments/benchmarks/schedule.py [--books DIR] [--cp_sat PYTHON] [--only PART ...]
 [--seeds S ...] [--output DIR] [--quick] [--json FILE]``. Finished measurements are kept in the output folder,
 so the same command resumes; delete it after a change. `_schedule_checker` passes every plan that is scored.
+
+It takes about 90 CPU minutes. order_book.py describes ``--books``. Settings were chosen on the factories'
+earlier halves, and on random shops. A whole book has 90 % of the orders of a later half, all released at
+once. Its due dates shrink by a further 50 % in the machine shop, and 15 % in the circuit-board factory. The
+baseline is the same search, from the best of the shipped rules and an ``expert`` that is tuned on whole books
+of the earlier half. It gets the CPU time of the whole plan.
+
+``--cp_sat`` names an interpreter with PyJobShop; docs/results.md used 0.0.9 with OR-Tools 9.15. CP-SAT starts
+from the best rule's plan, and gets 30 CPU seconds after building its model. Its values are those of that
+model, where a set-up may precede the order's arrival. The model has a variable for each pair of operations on
+a machine, so more time or a model built for families may do better.
 """
 
 import json

@@ -1,4 +1,4 @@
-"""Speed on simple_spread: our side of the comparison with JaxMARL in docs/benchmarks.md.
+"""Speed on simple_spread: our side of the comparison with JaxMARL in docs/results.md.
 
     pip install vmas 'mpe2>=1.2,<1.3'
     python experiments/benchmarks/simple_spread.py [--parts check split curves] [--rival_return R]
@@ -26,6 +26,10 @@ of baselines/IPPO/ippo_ff_mpe.py at commit c793d09, for one seed, without Hydra,
 compilation cache. About 12 s of its start are imports. On seed 10, its own settings (16 environments, 128
 steps, 4 epochs of 4 minibatches, a rate of 0.00025, gamma 0.99, lambda 0.95) were at -22.9 after 107 s. Three
 settings with 64 environments learned no faster in wall-clock time than those above.
+
+The runs differ in length, 640,000 steps against 1,600,000, and the learning rate falls to 0 over each. A
+longer run of JaxMARL may end above ours and raise the goal. Our time needs the batched simulator: mpe2 alone
+takes longer than JaxMARL's whole run.
 """
 
 import argparse

@@ -1,4 +1,4 @@
-"""The examples in experiments/simulators/, against rules and stock RLlib: the tables in docs/benchmarks.md.
+"""The examples in experiments/simulators/, against rules and stock RLlib: the tables in docs/results.md.
 
     pip install mobile-env==2.1.0
     pip install libsumo==1.28.0 traci==1.28.0 sumolib==1.28.0 sumo-data==1.28.0 sumo-rl==1.4.5
@@ -24,6 +24,14 @@ example seeds it, caches its path losses, and pays each phone its utility less w
 strongest_cell uses one cell. spare_cells adds any that no other phone uses. Stock RLlib's PPO gets the same
 environment, steps and settings, but does not normalise observations or returns. Its score is the better of
 its sampled and most likely actions.
+
+The rules see what agents without neighbours see. look_ahead and spare_cells are the best of about 30 and 20
+variants on validation episodes. PPO's settings are the best of two and four trials on seed 10, and are not
+tuned for neighbours. It all takes 1.3 CPU hours. libsumo's warning about pyarrow's version is harmless.
+
+[4] Ault and Sharon, "Reinforcement Learning Benchmarks for Traffic Signal Control", 2021: Pi-Star-Lab/RESCO
+at commit fc65e91, resco_benchmark/utils/avg_timeLoss.py, the last 10 of 1,400 episodes. It is not like for
+like: SUMO's version, the signals' logic and the observations differ, and its greedy rule has 21.9.
 """
 
 import argparse

@@ -4,6 +4,11 @@ Run it in the project's folder with ``python experiments/benchmarks/talking_shop
 [--seeds S ...] [--output DIR] [--quick] [--json FILE]`` on idle cores. Finished measurements are kept in the
 output folder, so the same command resumes; delete it after a change. Every makespan comes from a schedule
 file that `_schedule_checker` has passed.
+
+The controls train as long as the agents. One has no messages, and one has the hand-made tallies with notes
+from a random, frozen network. Each kind of other shop has 20 random instances. Messages are lost between five
+actors of three orders each, which always hear each other; of two processes, one is killed after the first
+decision.
 """
 
 import json

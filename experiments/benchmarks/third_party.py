@@ -1,4 +1,4 @@
-"""Results on the field's benchmarks, beside published figures: the table in docs/benchmarks.md.
+"""Results on the field's benchmarks, beside published figures: the table in docs/results.md.
 
     pip install lbforaging rware vmas 'mpe2>=1.2,<1.3'
     python experiments/benchmarks/third_party.py [--only foraging_ppo ...] [--benchmarl PYTHON]
@@ -11,6 +11,29 @@ The test has 1,000 episodes, except for RWARE with 64, and pong and the penalty 
 score is the mean of both sides. The manual's CPU times are from a machine with 2 AMD EPYC cores, or for pong
 with 2 Xeon cores at 2 GHz, and for tic-tac-toe with 2 faster ones. Pong's peak memory is that of seed 2.
 simulator_examples.py measures cologne and cells.
+
+All tasks take 2.9 CPU hours, and BenchMARL another 0.9. The results are from lbforaging 2.0.0, mpe2 1.1.1,
+vmas 1.5.2, rware 2.0.0 and pettingzoo 1.27.0. RWARE and pong were run with ``--training.evaluation_interval
+20``; their shipped configurations validate less often. The penalty game and RWARE have the default settings,
+and pong's are not tuned.
+
+[1] Papoudakis, Christianos, Schäfer and Albrecht, "Benchmarking Multi-Agent Deep Reinforcement Learning
+Algorithms in Cooperative Tasks", 2021, arXiv 2006.07869v4, table 3: the best evaluation during training, over
+five seeds. It uses v1 of foraging, where agents do not start in the last row or column, and of RWARE. Its
+speaker-listener scales rewards differently, and is left out. For runs as short as ours, RWARE's published
+return is near 0.1 too (instadeepai/Mava at commit 57c8e64, images/rware_results/ff_ippo/tiny-2ag.png, whose
+time axis we converted at a constant rate).
+
+[2] MARLlib at commit 80e9973, results/mpe_cooperative/simple_speaker_listener/: the mean of four runs from
+1.9 to 2 million steps, on PettingZoo's v3. The files do not define their reward; its size suggests the sum
+over both agents, as here.
+
+In foraging, runs can stall near 0.5, the return for one item. PPO therefore keeps its learning rate and
+entropy bonus constant, and QMIX has layer normalisation and keeps an epsilon of 0.2.
+
+BenchMARL 1.5.2 trains MAPPO with its own settings for VMAS, on one thread, and is tested on 200 episodes per
+seed. Those settings are meant for 10 million steps; the run stops at 600,000, when its training return is
+level. It needs an interpreter of its own, with ``pip install benchmarl==1.5.2 vmas``.
 """
 
 import argparse

@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=../../rllib_configs/schema.json
-# Five phones choose among three cells, which send each other learned messages. Results: docs/benchmarks.md. From the repository's root:
+# Five phones choose among three cells, which send each other learned messages. Results: docs/results.md. From the repository's root:
 #   pip install mobile-env==2.1.0
 #   python -m camac_dra.run --config experiments/simulators/cells_neighbours.yaml
 

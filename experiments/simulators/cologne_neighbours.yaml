@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=../../rllib_configs/schema.json
-# Eight traffic signals in Cologne, with learned messages. Results: docs/benchmarks.md. From the repository's root:
+# Eight traffic signals in Cologne, with learned messages. Results: docs/results.md. From the repository's root:
 #   pip install libsumo==1.28.0 traci==1.28.0 sumolib==1.28.0 sumo-data==1.28.0 sumo-rl==1.4.5
 #   python -m camac_dra.run --config experiments/simulators/cologne_neighbours.yaml
 

@@ -2,7 +2,7 @@
 
 Run it with ``python experiments/benchmarks/scenarios/cloud.py [FOLDER]``; ``--help`` lists the options. Bids
 are learned and first evaluated on small clusters with synthetic pods. Given a folder with Alibaba's files
-(see docs/scenarios/cloud.md), policies that train longer also run on the published cluster of 1,213 hosts,
+(github.com/alibaba/clusterdata), policies that train longer also run on the published cluster of 1,213 hosts,
 which checks this simulator against the published one. The metric is the share of GPUs allocated once the
 pods' total request reaches the cluster's capacity.
 """

@@ -2,7 +2,7 @@
 
 Run it with ``python experiments/benchmarks/scenarios/edge.py``; ``--help`` lists the options. Each seed
 trains on 208 users and 32 servers, and its best checkpoint is also evaluated at the full size of 816 users
-and 125 servers. ``--sites`` and ``--users`` add the original map of Melbourne; see docs/scenarios/edge.md.
+and 125 servers. ``--sites`` and ``--users`` add the original map of Melbourne; see docs/scenarios.md.
 """
 
 import os

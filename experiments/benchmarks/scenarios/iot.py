@@ -3,7 +3,7 @@
 Run it with ``python experiments/benchmarks/scenarios/iot.py``; ``--help`` lists the options. Each seed trains
 on 13 nodes and 4 channels, and its best checkpoint is also evaluated at the full size of 50 nodes and 16
 channels, beside one that trained there with ``--size full``.
-``--links`` adds a full-size evaluation on a trace of delivery ratios; see docs/scenarios/iot.md.
+``--links`` adds a full-size evaluation on a trace of delivery ratios; see docs/scenarios.md.
 """
 
 import os
