@@ -13,9 +13,9 @@ from itertools import chain
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 
-from camac_dra.models import load_policy
 from camac_dra.run import main
 from tests.test_readme import ROOT, commands
 from tests.test_tutorial import matches
@@ -155,28 +155,33 @@ def test_channel_trains_deploys_and_exports_as_its_page_says(
     ray_cluster: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("ORT_DISABLE_TELEMETRY", "1")
-    page = (ROOT / "docs" / "from_rllib.md").read_text(encoding="utf-8")
-    assert commands(page)[0] == [*arguments_of(command_of("channel.py")), "--training.name", "channel"]
-    shown = []
-    for block in re.finditer(r"^```(\w+)\n(.*?)^```", page, re.MULTILINE | re.DOTALL):
-        language, text = block.groups()
-        if language == "python":
-            exec(text, {"__name__": "__main__"})
-            shown += re.findall(r"^print\(.*\)  # (.*)$", text, re.MULTILINE)
-        elif language == "bash":
-            (arguments,) = commands(block[0])
-            assert main(arguments) == 0
-        else:  # the trained agents' numbers depend on the processor's rounding
-            shown += re.findall(
-                r"^ (?:policy|random|take_turns|longest_queue|untrained) .*", text, re.MULTILINE
-            )
+    page = (ROOT / "docs" / "environments.md").read_text(encoding="utf-8")
+    train, deploy, export = [words for words in commands(page) if "channel" in " ".join(words)]
+    assert train == [*arguments_of(command_of("channel.py")), "--training.name", "channel"]
+    for arguments in (train, deploy, export):
+        assert main(arguments) == 0
     output = capsys.readouterr().out
-    assert len(shown) == 6
-    assert [line for line in shown if not any(matches(line, one) for one in output.splitlines())] == [], (
-        output
-    )
+    rows = [  # the trained agents' numbers depend on the processor's rounding
+        " policy                   delay [95 %]  return per agent [95 %]     team  steps",
+        " random            11.02 [10.2, 11.83]  -45.92 [-51.32, -40.74]  -275.52   50.0",
+        " take_turns       1.606 [1.455, 1.764]  -6.661 [-7.622, -5.759]   -39.97   50.0",
+        " longest_queue   1.227 [0.9582, 1.527]   -5.853 [-7.62, -4.293]   -35.12   50.0",
+        " untrained        3.972 [3.099, 4.899]   -18.18 [-23.1, -13.59]  -109.11   50.0",
+    ]
+    assert [row for row in rows if not any(matches(row, line) for line in output.splitlines())] == [], output
 
-    assert load_policy("from_script").act([1.0, 1.0], "station_0") in (0, 1)
+    import onnxruntime  # only after its telemetry is off
+
+    inputs = {
+        "observation": np.float32([[5, 0]]),  # five packets wait, and it is the neighbours' turn
+        "neighbours": np.float32([[[0, 1], [0, 1]]]),  # but they have nothing to send
+        "present": np.ones((1, 2), bool),
+        "agent": np.array([0]),
+        "action_mask": np.ones((1, 2), bool),
+    }
+    (action,) = onnxruntime.InferenceSession("policy.onnx").run(["action"], inputs)
+    assert action.tolist() == [1]
+
     delay = dict(re.findall(r"^ (trained|take_turns) +([\d.]+)", output, re.MULTILINE))
     assert float(delay["trained"]) < 0.8 * float(delay["take_turns"])
     assert re.search("Comparison: a (tie with|win against) longest_queue", output)

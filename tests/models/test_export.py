@@ -283,12 +283,8 @@ def test_a_users_network_needs_trust_and_the_manuals_lines_run_it(tmp_path, root
         assert export(checkpoint, "policy.onnx", "--model.type", network) == 0
     assert str(root).encode() not in Path("policy.onnx").read_bytes()
     names = {}
-    exec(
-        re.search(r"(?s)```python\n(import numpy as np, onnx.*?)```", (root / "docs/models.md").read_text())[
-            1
-        ],
-        names,
-    )
+    page = (root / "docs/training.md").read_text()
+    exec(re.search(r"(?s)```python\n(import numpy as np, onnx.*?)```", page)[1], names)
     policy = load_policy(checkpoint)
     assert names["actions"].tolist() == [policy.act(np.zeros(18), agent) for agent in policy.team.agent_ids]
 
