@@ -3,7 +3,7 @@
 #   docker build -f cluster/Dockerfile -t REGISTRY/camac-dra:0.5.0 . && docker push REGISTRY/camac-dra:0.5.0
 #
 # For GPUs, add --build-arg PLATFORM=gpu. If your simulator needs more packages, install them before the last step.
-# This image has not been built yet: cluster/README.md says what was run instead.
+# The image is untested. It has no git, compiler or cloud SDK.
 
 # Not Ray's image: its cloud libraries conflict with requirements.txt, and its shells put conda first on the PATH.
 # Ray comes from requirements.txt, and the GPU build of torch brings its own CUDA libraries.

@@ -1,5 +1,5 @@
 # Lets the account of kubernetes-plant.yaml evict pods in one namespace. Only `deploy --evict` needs it.
-# RBAC cannot limit this right to new pods; docs/kubernetes.md says which ones are evicted.
+# RBAC cannot limit this right to new pods; docs/apps/kubernetes.md says which ones are evicted.
 #   kubectl apply -n search -f cluster/kubernetes-eviction.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

@@ -1,4 +1,4 @@
-# For `deploy --plant kubernetes-jobs:` (see docs/holding.md): its account, and a CronJob that resumes overdue Jobs without it.
+# For `deploy --plant kubernetes-jobs:` (see docs/apps/carbon.md): its account, and a CronJob that resumes overdue Jobs without it.
 # Both accounts can list and patch Jobs in every namespace. Neither can create or delete anything, or read pods, logs or secrets.
 #   kubectl apply -f cluster/kubernetes-jobs.yaml
 # To uninstall, first stop creating held Jobs, and release the remaining ones:

@@ -6,7 +6,7 @@ Six stations in a ring share a radio channel, and a packet gets through only if 
 The two functions at the end are the baselines to beat.
 
 Expect a table after about a minute, in which packets wait about 40 % less under the trained agents than
-under `take_turns`. docs/from_rllib.md goes on to deploy and export the agents.
+under `take_turns`. docs/environments.md goes on to deploy and export the agents.
 """
 
 from typing import Any

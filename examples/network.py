@@ -4,7 +4,7 @@ r"""Your own network, trained by PPO on the default problem.
         --training.num_episodes 192
 
 Expect a table after about a minute. The trained agents beat the untrained ones and lose to the best rule, as
-the built-in networks do on this problem (docs/models.md).
+the built-in networks do on this problem (docs/results.md).
 """
 
 import torch

@@ -7,7 +7,7 @@ minute, expect the summary of the deployment, and the shop's weighted tardiness.
 
 Most of this file is the simulation, which stands in for your own system. To connect yours, read only
 `make_server` and `dispatch`. With ``--serve PORT``, the shop waits for a ``deploy --plant`` command instead,
-as in docs/running_shop.md.
+as in docs/apps/orders.md.
 """
 
 import argparse

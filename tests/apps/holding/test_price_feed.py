@@ -31,7 +31,7 @@ from tests.coordination.priced_plants import HOUR, NOON, traced
 from tests.coordination.small_plants import Request, serving
 from tests.deployment.test_price_file import write_price_file
 
-MANUAL = Path(__file__).parents[3] / "docs" / "plants.md"
+MANUAL = Path(__file__).parents[3] / "docs" / "deployment.md"
 TOKEN = "a-made-up-token"
 
 
