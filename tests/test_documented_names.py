@@ -12,7 +12,7 @@ from docs.generate_api import PAGES
 from tests.test_specification import SPECIFICATION
 
 ROOT = Path(__file__).resolve().parents[1]
-WRITTEN = ("README.md", "*/README.md", "docs/*.md", "docs/scenarios/*.md", "examples/*.py", "examples/*.yaml")
+WRITTEN = ("README.md", "*/README.md", "docs/*.md", "docs/apps/*.md", "examples/*.py", "examples/*.yaml")
 DOCUMENTS = sorted(
     {path for pattern in WRITTEN for path in ROOT.glob(pattern) if ".py" not in path.parent.name}
 )
@@ -44,6 +44,6 @@ def exists(name: str) -> bool:
 def test_every_shown_name_exists() -> None:
     documents = [*DOCUMENTS, SPECIFICATION] if SPECIFICATION.is_file() else DOCUMENTS
     shown = {name: path.name for path in documents for name in shown_names(path.read_text("utf-8"))}
-    assert {"camac_dra.coordination.Agent", "camac_dra.training.Trainer.evaluate"} <= shown.keys()
+    assert {"camac_dra.coordination.Agent", "camac_dra.environment.Environment.step"} <= shown.keys()
     missing = {name: page for name, page in shown.items() if not exists(name)}
     assert missing.keys() <= ADDED_BY_THE_READER, missing

@@ -32,35 +32,37 @@ def tables(page: str) -> list[list[list[str]]]:
 
 
 def test_indexes_link_to_every_page() -> None:
-    pages = {*DOCS.rglob("*.md"), DOCS.parent / "cluster/README.md", DOCS.parent / "examples/README.md"}
-    indexes = [*tables("README.md"), *tables("api.md"), tables("scenarios.md")[0]]
+    beside = [DOCS.parent / name for name in ("CHANGELOG.md", "cluster/README.md", "examples/README.md")]
+    pages = {*DOCS.rglob("*.md"), *beside}
+    indexes = [*tables("README.md"), *tables("api.md")]
     rows = [row for table in indexes for row in table[1:]]
     linked = {(DOCS / link).resolve() for row in rows for link in re.findall(r"\]\((.+)\)", row[0])}
     assert linked == pages - {DOCS / "README.md"}
 
 
-@pytest.mark.parametrize("page", ["getting_started.md", "orders.md", "schedule.md"])
-def test_commands_on_the_examples_are_those_of_the_readme(page: str) -> None:
-    """The README's commands are run by ``test_readme.py``."""
-    documented = commands((DOCS / page).read_text("utf-8"))
-    on_examples = [words for words in documented if "examples/" in " ".join(words)]
-    assert on_examples
-    assert [words for words in on_examples if words not in commands(TEXTS["README.md"])] == []
+def test_commands_on_the_example_orders_are_those_of_the_examples() -> None:
+    """``test_examples.py`` runs those."""
+    on_examples = [
+        words for words in commands(TEXTS["docs/apps/orders.md"]) if "examples/" in " ".join(words)
+    ]
+    examples = commands((DOCS.parent / "examples/README.md").read_text("utf-8"))
+    assert on_examples == [words for words in examples if "examples/orders.csv" in words] != []
 
 
-def test_help_shows_commands_of_the_readme(capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_shows_commands_of_the_manual(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit, match="0"):
         main(["--help"])
     shown = re.findall(r"^ +python -m camac_dra\.run (.+)$", capsys.readouterr().out, re.MULTILINE)
+    documented = [words for text in TEXTS.values() for words in commands(text)]
     assert len(shown) == 3
-    assert [line for line in shown if line.split() not in commands(TEXTS["README.md"])] == []
+    assert [line for line in shown if line.split() not in documented] == []
 
 
 def test_step_by_hand_matches_the_environment(tmp_path: Path) -> None:
-    (table,) = [rows for rows in tables("problem.md") if rows[0][-1] == "because"]
+    (table,) = [rows for rows in tables("concepts.md") if rows[0][-1] == "because"]
     agents = table[0][1:-1]
     page = {name: [float(cell) for cell in cells] for name, *cells, _ in table[1:]}
-    text = (DOCS / "problem.md").read_text("utf-8")
+    text = (DOCS / "concepts.md").read_text("utf-8")
     (settings,) = re.findall(r"```yaml\n(.*?)```", text, re.DOTALL)
     problem = yaml.safe_load(settings)["environment"]
     trace = tmp_path / "trace.csv"
@@ -98,7 +100,7 @@ def documented_keys(heading: str) -> list[set[str]]:
     """Return the keys in the first column of each table that has this first heading."""
     return [
         {key for row in rows[1:] for key in re.findall(r"`(\w+)`", row[0])}
-        for rows in tables("evaluation.md")
+        for rows in tables("result_files.md")
         if rows[0][0] == heading
     ]
 

@@ -145,7 +145,13 @@ def test_dependency_ranges_exclude_known_broken_versions(
 def test_install_commands_keep_the_upper_bounds_of_setup(root: Path) -> None:
     bounded = dict(re.findall(r'\["(\w+)(>=[\d.]+,<[\d.]+)"\]', (root / "setup.py").read_text()))
     assert bounded
-    sources = ("README.md", "docs/*.md", "rllib_configs/*.yaml", "camac_dra/**/*.py", "experiments/**/*.py")
+    sources = (
+        "README.md",
+        "docs/**/*.md",
+        "rllib_configs/*.yaml",
+        "camac_dra/**/*.py",
+        "experiments/**/*.py",
+    )
     texts = [file.read_text(encoding="utf-8") for pattern in sources for file in root.glob(pattern)]
     commands = [command for text in texts for command in re.findall(r"pip install ([^`\"\n]+)", text)]
     for argument in [*" ".join(commands).replace("'", "").split(), *LIBRARIES.values()]:
@@ -293,7 +299,7 @@ def test_configurations_are_standard_yaml(root: Path) -> None:
 def test_image_tags_and_the_table_of_releases_have_the_current_version(root: Path) -> None:
     texts = [file.read_text() for file in (root / "cluster").iterdir() if file.is_file()]
     assert set(re.findall(r"REGISTRY/camac-dra:([\d.]+)", "".join(texts))) == {camac_dra.__version__}
-    assert f"\n| {camac_dra.__version__} |" in (root / "docs" / "compatibility.md").read_text()
+    assert f"\n| {camac_dra.__version__} |" in (root / "CHANGELOG.md").read_text()
 
 
 def test_pre_commit_runs_the_linters_of_make_lint(root: Path) -> None:
