@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
 # A cluster that shares its GPUs: 32 hosts bid for every pod that arrives, and the highest bid that fits gets it. The
-# trained policy works on clusters of any size. See docs/scenarios/cloud.md.
+# trained policy works on clusters of any size. See docs/scenarios.md.
 
 about:
   problem: Hosts bid for every pod that arrives, so that the cluster's GPUs do not become fragmented.

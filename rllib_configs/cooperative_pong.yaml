@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
 # Two paddles keep a ball in play, from pictures, which are black without a render mode.
-# Needs: pip install pygame-ce. Results: docs/benchmarks.md.
+# Needs: pip install pygame-ce. Results: docs/results.md.
 
 environment:
   factory: pettingzoo.make

@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
-# Edge computing: every second, each user sends its tasks to one of the servers in range. Scenario, data and
-# results: docs/scenarios/edge.md. This is a small part of a city; --size full is Melbourne's centre.
+# Edge computing: every second, each user sends its tasks to one of the servers in range. Scenario and
+# data: docs/scenarios.md. This is a small part of a city; --size full is Melbourne's centre.
 
 about:
   problem: Users who move through a city choose servers that are close and not overloaded.

@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
 # The default problem with PPO tuned for time to quality: a smaller network, shorter fragments and fewer epochs.
-# Results: docs/models.md. Other settings keep their defaults (docs/settings.md).
+# Results: docs/results.md. Other settings keep their defaults (docs/settings.md).
 
 model:
   hidden_sizes: [64, 64]

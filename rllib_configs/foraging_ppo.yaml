@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
 # Level-Based Foraging: two agents must lift each of two items together. Needs: pip install lbforaging
-# Results: docs/benchmarks.md.
+# Results: docs/results.md.
 
 environment:
   factory: Foraging-8x8-2p-2f-coop-v3

@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
 # The carbon job: 16 real GPU teams move their large jobs to the hours with the least carbon. Agents train on May,
-# then run through twelve weeks of summer. docs/learning.md has the results and the assumptions.
+# then run through twelve weeks of summer. docs/apps/carbon.md has the assumptions.
 
 environment:
   # An agent is one team's jobs of one size. Two teams have jobs of one size only.

@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
 # Radio channels: every 15 minutes, each node of a sensor network chooses a channel and how much of its time
-# to ask for. Scenario, data and results: docs/scenarios/iot.md. --size full has 50 nodes.
+# to ask for. See docs/scenarios.md. --size full has 50 nodes.
 
 about:
   problem: Battery-powered sensors choose radio channels on which their packets neither collide nor fade.

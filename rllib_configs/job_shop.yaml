@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
 # Orders bid for machines, and RLlib's PPO learns from who won. Training sees only random shops; the test is
-# Taillard's 80 published ones. The shops decide the numbers of agents, resources and steps. See docs/job_shop.md.
+# Taillard's 80 published ones. The shops decide the numbers of agents, resources and steps. See docs/apps/shops.md.
 
 environment:
   agent_prefix: order

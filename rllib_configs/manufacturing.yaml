@@ -1,7 +1,7 @@
 # yaml-language-server: $schema=schema.json
 # A job shop: 15 orders go through 10 machines, each on its own route, and bid for the next machine on it.
 # Routes and times are redrawn in every episode; the trained policy is evaluated on published instances with known
-# optima. Scenario, baselines and results: docs/scenarios/manufacturing.md.
+# optima. See docs/scenarios.md.
 # For shorter makespans, and for your own orders, use job_shop.yaml.
 
 about:

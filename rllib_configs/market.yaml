@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=schema.json
-# The default problem with agents that learn the value of waiting, and trade: docs/market.md. Other settings keep their
+# The default problem with agents that learn the value of waiting, and trade: docs/algorithms.md. Other settings keep their
 # defaults (docs/settings.md).
 
 model:

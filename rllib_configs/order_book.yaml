@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
 # Orders with releases and due dates bid for a choice of machines with set-ups, and RLlib's PPO learns from who won.
-# Training and test use different random shops. This run made builtin:order_book. See docs/order_book.md.
+# Training and test use different random shops. This run made builtin:order_book. See docs/apps/shops.md.
 
 environment:
   agent_prefix: bidder

@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
 # Adapts the shipped order book agents to one shop: python -m camac_dra.run --config own_shop --data history.csv
-# Training and validation use variations of the history's earlier half, and the test its later half. See docs/order_book.md.
+# Training and validation use variations of the history's earlier half, and the test its later half. See docs/apps/shops.md.
 
 environment:
   agent_prefix: bidder

@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
 # Two robots deliver shelves in a warehouse, with default settings. Needs: pip install rware
-# Results: docs/benchmarks.md.
+# Results: docs/results.md.
 
 environment:
   factory: rware-tiny-2ag-v2

@@ -1,7 +1,7 @@
 # yaml-language-server: $schema=schema.json
 # Charging stations share a site's power: a transformer, and two panels behind it. Real charging sessions from Caltech and
-# the real marginal emission rate of their grid: trained on May to August 2019, tested on the same months of 2021. The
-# scenario and its results: docs/scenarios/smart_grid.md. Here power is short; --size full is the site as
+# the real marginal emission rate of their grid: trained on May to August 2019, tested on the same months of 2021.
+# See docs/scenarios.md. Here power is short; --size full is the site as
 # it was built, --size tariff has time-of-use prices as well as emissions.
 
 about:

@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
 # A speaker tells a listener which landmark to approach. Needs: pip install 'mpe2>=1.2,<1.3'
-# Results: docs/benchmarks.md.
+# Results: docs/results.md.
 
 environment:
   factory: mpe2.simple_speaker_listener_v4.parallel_env

@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
 # Three stages of a supply chain order from each other, and the last one from the factory: or-gym's published problem
-# InvManagement-v1, in which unmet demand is lost. See docs/scenarios/supply_chain.md.
+# InvManagement-v1, in which unmet demand is lost. See docs/scenarios.md.
 
 about:
   problem: Stages of a supply chain order from each other, long before they know what customers will buy.

@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
 # The job shop with orders that know only their own routes. Each posts learned notes on the boards of its
-# machines, and reads the boards before it bids. The test is Taillard's 80 shops. See docs/talking_shop.md.
+# machines, and reads the boards before it bids. The test is Taillard's 80 shops. See docs/apps/shops.md.
 
 environment:
   agent_prefix: order

@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
 # Tic-tac-toe by self-play. Needs: pip install pygame-ce
-# Results: docs/benchmarks.md.
+# Results: docs/results.md.
 
 environment:
   factory: pettingzoo.make

@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
 # Three agents steer to their goals without colliding, as in BenchMARL's task. Needs: pip install vmas
-# Results: docs/benchmarks.md.
+# Results: docs/results.md.
 
 environment:
   factory: vmas.make_env

@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
 # simple_spread.yaml's task in VMAS, which steps all worlds as one batch. Needs: pip install vmas
-# Its forces and rewards differ from mpe2's, so the returns do too. Its speed: docs/benchmarks.md.
+# Its forces and rewards differ from mpe2's, so the returns do too. experiments/benchmarks/simple_spread.py times it.
 
 environment:
   factory: vmas.make_env

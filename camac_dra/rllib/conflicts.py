@@ -33,7 +33,7 @@ class ConflictResolution(RLlibCallback):
     - ``fairness``: Jain's index of the service that the agents received.
     - ``gave_way``: for each agent, the fraction of the requested amount that was not granted.
 
-    In your own environment, docs/conflicts.md defines them, and `PPOArrays.claims` is required.
+    In your own environment, docs/coordination.md defines them, and `PPOArrays.claims` is required.
     Tune and the ``train`` command also write these metrics to TensorBoard.
     """
 

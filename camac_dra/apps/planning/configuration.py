@@ -189,7 +189,7 @@ def _format_schedule(schedule: Schedule) -> str:
     evaluation = _format_settings("  ", evaluation_interval=schedule.evaluation_interval)
     return f"""\
 model:
-  type: market  # agents learn {learned} and trade with each other; see docs/market.md
+  type: market  # agents learn {learned} and trade with each other; see docs/algorithms.md
 {design}\
   learning_rate: {schedule.learning_rate}
 

@@ -223,7 +223,7 @@ class Arbiter:
             )
 
     def metrics(self) -> dict[str, float]:
-        """Return the `CONFLICT_METRICS` of an episode that has ended; docs/conflicts.md defines them."""
+        """Return the `CONFLICT_METRICS` of an episode that has ended; docs/coordination.md defines them."""
         self._capacity.warn_of_typos()
         claimed, gave_way = np.array([self._claimed, self._gave_way])
         shares = gave_way / claimed.clip(min=1)

@@ -5,7 +5,7 @@ collide if a channel is oversubscribed. Every link also loses a channel-dependen
 retransmitting them costs airtime and charge. Packets that overflow a node's buffer are lost. Solar cells
 charge the batteries during the day.
 
-Links are either generated to resemble those of a 50-node testbed in Grenoble (docs/scenarios/iot.md) or read
+Links are either generated to resemble those of a 50-node testbed in Grenoble (docs/scenarios.md) or read
 from a trace of delivery ratios.
 
 Axes, always in this order: B parallel environments, N agents (nodes), L choices, R resources (channels).

@@ -120,7 +120,7 @@ _OTHER_UNITS = {"m": SECONDS["min"], "d": SECONDS["d"], "w": SECONDS["w"], "week
 _MAX_LISTED = 30  # headings in a message
 _SECOND_TABLE = (
     " If orders name a product, and its route stands in a second table, join the two first "
-    "(docs/orders.md, Routes in a second table)."
+    "(docs/apps/orders.md, Routes in a second table)."
 )
 
 

@@ -37,7 +37,7 @@ On the command line, use the dotted name: `--environment.num_agents 20`. Write l
 to name a run `null`, pass `--training.name '"null"'`.
 
 - **It applies only if**: when the condition does not hold, the setting is
-  [refused](python.md#overrides-and-assignments).
+  [refused](custom.md#overrides-and-assignments).
   *The learner* is dqn or sac when you train with RLlib's DQN or SAC, and `model.type` otherwise.
   *The network* is `model.body` if set, and `model.type` otherwise. With `training.trainer: own`, conditions
   on `training.algorithm` always hold.

@@ -95,7 +95,7 @@ SUM_OVER_RESOURCES: dict[str, str | None] = {
 class EnvironmentConfig(ForeignProblem):
     """The environment: either the built-in allocation problem or a third-party one made by ``factory``.
 
-    The defaults are those of synthetic demand. Scenarios replace some of them; see docs/problem.md.
+    The defaults are those of synthetic demand. Scenarios replace some of them; see docs/concepts.md.
     """
 
     num_agents: Count = setting(10, "Set the number of agents.")

@@ -13,7 +13,7 @@ from camac_dra.deployment.plants.kubernetes.workloads import (
     is_out_of_scope,
 )
 
-ADD_REQUESTS = "Add the requests, or a LimitRange with a defaultRequest (docs/kubernetes.md, Requests)"
+ADD_REQUESTS = "Add the requests, or a LimitRange with a defaultRequest (docs/apps/kubernetes.md, Requests)"
 
 
 class BlindSpot(Enum):

@@ -21,7 +21,7 @@ _log = logging.getLogger(__name__)
 
 
 class Supervisor:
-    """Serves the `UserAgentHost` of each process. ``docs/agents.md`` states the guarantees."""
+    """Serves the `UserAgentHost` of each process. ``docs/coordination.md`` states the guarantees."""
 
     def __init__(self, fleet: Fleet, bus: MessageBus, names: Sequence[list[str]], chaos: ChaosSpec) -> None:
         """``names`` has the IDs of each process's agents."""
