@@ -16,7 +16,7 @@ VERSION = re.search(
     r'^__version__ = "(.+)"$', (ROOT / "camac_dra" / "__init__.py").read_text(), re.MULTILINE
 )[1]
 
-# Libraries of third-party environments, each an extra. camac_dra/environment/foreign/factory.py names them.
+# Libraries of third-party environments, each an extra. environment/third_party/factory.py names them.
 # A minor release of PettingZoo or mpe2 removes old versions of environments, which configurations name.
 ENVIRONMENTS = {
     "pettingzoo": ["pettingzoo>=1.27,<1.29"],  # the first with make

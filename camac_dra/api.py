@@ -11,12 +11,18 @@ from typing import TYPE_CHECKING, Any
 
 import pandas as pd
 
+from camac_dra.cluster.ray_session import own_address, quiet_ray
+from camac_dra.config.code_settings import with_script_code
+from camac_dra.config.command_line import module_command
+from camac_dra.config.config_loader import Source, build_config
+from camac_dra.config.schema import HAS_AGENTS, Config
 from camac_dra.coordination.agent import Agent
 from camac_dra.deployment.learning.store import ONLINE_LEARNING_CAVEAT, has_learned_online
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.checkpoint_config import checkpoint_and_config
 from camac_dra.models.policy_loading import load_policy, load_policy_for
 from camac_dra.models.run_status import find_run_directory
+from camac_dra.reporting.progress import make_display, show
 from camac_dra.training.data_sizes import with_data_sizes
 from camac_dra.training.evaluation.comparison import run_evaluation
 from camac_dra.training.evaluation.tasks.baselines import select_heuristics, start_baselines
@@ -24,16 +30,10 @@ from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.persistence.output_folders import timestamped_folder
 from camac_dra.training.persistence.run_directory import REPORT
 from camac_dra.training.training_loop import Status
-from camac_dra.utils.cluster.ray_session import own_address, quiet_ray
-from camac_dra.utils.command_line import module_command
-from camac_dra.utils.config.code_settings import with_script_code
-from camac_dra.utils.config.config_loader import Source, build_config
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.file_handler import StrPath
+from camac_dra.utils.files import StrPath
 from camac_dra.utils.imports import check_not_importing
-from camac_dra.utils.reporting.progress import make_display, show
-from camac_dra.utils.schema import HAS_AGENTS, Config
+from camac_dra.utils.logger import warn_once
 
 if TYPE_CHECKING:
     from camac_dra.deployment.runtime.report import Deployed

@@ -5,12 +5,12 @@ from multiprocessing import get_context
 
 import numpy as np
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment.scenarios.job_shop.baselines import TabuPlanner
 from camac_dra.environment.scenarios.job_shop.listed_auctions import ListedAuctions
 from camac_dra.environment.scenarios.job_shop.order_book.baselines import Expert, LocalSearch
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.utils.applications import load_entry_point
-from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.entry_points import load_entry_point
 
 
 def _compile_forecasts() -> None:

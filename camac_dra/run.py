@@ -44,8 +44,8 @@ from camac_dra.cli import (
     tune,
     validate,
 )
-from camac_dra.utils.applications import load_entry_point
-from camac_dra.utils.command_line import Command, make_parser, run_subcommand
+from camac_dra.config.command_line import Command, make_parser, run_subcommand
+from camac_dra.utils.entry_points import load_entry_point
 
 MAIN_JOB = ("--config", "talking_shop", "--deploy")  # what runs without arguments
 # Each command's options and handler are in its module in cli/, or in its application's cli/.

@@ -39,7 +39,7 @@ node=(ray start --block --min-worker-port=0 --max-worker-port=0 --dashboard-agen
 
 # The first node keeps a core for the main process. It runs neither the autoscaler nor the dashboard's process: both have
 # fixed ports, and the latter queries the metadata addresses of three clouds.
-RAY_START_HOOK=camac_dra.utils.cluster.ray_internals.drop_dashboard_process PYTHONPATH="$PWD${PYTHONPATH:+:$PYTHONPATH}" \
+RAY_START_HOOK=camac_dra.cluster.ray_internals.drop_dashboard_process PYTHONPATH="$PWD${PYTHONPATH:+:$PYTHONPATH}" \
   "${step[@]}" --nodes=1 --ntasks=1 --nodelist="$SLURMD_NODENAME" "${node[@]}" --num-cpus=$((cores - 1)) --head \
   --port="$port" --ray-client-server-port="$client_port" --include-dashboard=false --no-monitor --temp-dir="$folder" \
   &>> "$log" &
@@ -64,8 +64,8 @@ WAIT
 learner_cores=$(python - "$@" 2> /dev/null <<'COUNT' | sed -n 's/^learner cores: //p'
 import argparse, dataclasses, sys
 from camac_dra.run import COMMANDS
-from camac_dra.utils.command_line import run_subcommand
-from camac_dra.utils.config.config_loader import build_config
+from camac_dra.config.command_line import run_subcommand
+from camac_dra.config.config_loader import build_config
 
 def count(args, overrides):
     training = build_config(args.config, overrides, args.size).training

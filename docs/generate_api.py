@@ -15,15 +15,20 @@ LINE_LENGTH = 110
 
 PAGES = {
     "runs": ("api",),
-    "environment": ("environment", "environment.allocation", "environment.dynamics", "environment.foreign"),
+    "environment": (
+        "environment",
+        "environment.allocation",
+        "environment.dynamics",
+        "environment.third_party",
+    ),
     "models": ("models", "models.heuristics"),
     "training": ("training",),
     "rllib": ("rllib",),
     "coordination": ("coordination", "coordination.agreement", "deployment"),
-    "plants": ("deployment.plants", "deployment.plants.kubernetes", "apps.shop.running_shop"),
+    "plants": ("apps.plants", "apps.plants.kubernetes", "apps.shop.running_shop"),
     "planning": ("apps.planning", "tables"),
     "scheduling": ("apps.shop.scheduling",),
-    "utils": ("utils", "utils.schema"),
+    "utils": ("utils", "config.schema"),
 }
 """The packages on each page. A page documents every name in their ``__all__``."""
 

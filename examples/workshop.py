@@ -11,11 +11,11 @@ Arrays have the axes B parallel environments, N agents, R resources (here 1).
 import numpy as np
 from pydantic import Field
 
+from camac_dra.config.schema import EnvironmentConfig
+from camac_dra.config.schema.base import Count, Section
 from camac_dra.environment import VectorEnvironment
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, ScoreMetric, World
 from camac_dra.environment.heuristic import Heuristic
-from camac_dra.utils.schema import EnvironmentConfig
-from camac_dra.utils.schema.base import Count, Section
 
 DAY = 8  # hours
 

@@ -42,14 +42,14 @@ import matplotlib.pyplot as plt
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 from trade_offs import CONDITIONED, SWEEP, Box, ParetoStudy, Point
 
+from camac_dra.cluster.ray_session import quiet_ray
+from camac_dra.config.command_line import SIZE, parse_arguments, path_option, run_command
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema.environment import OBJECTIVES
 from camac_dra.environment.rewards.reward import check_objective_weights
 from camac_dra.models.heuristics import HEURISTICS
-from camac_dra.utils.cluster.ray_session import quiet_ray
-from camac_dra.utils.command_line import SIZE, parse_arguments, path_option, run_command
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.file_handler import atomic_write_text
+from camac_dra.utils.files import atomic_write_text
 from camac_dra.utils.job_paths import persistent_output_path
-from camac_dra.utils.schema.environment import OBJECTIVES
 
 CONFIG = Path(__file__).resolve().parents[1] / "rllib_configs" / "pareto.yaml"
 QUICK = {

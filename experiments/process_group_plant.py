@@ -22,9 +22,9 @@ from typing import Any
 
 import numpy as np
 
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.coordination.plant import MeasuredPlant, Measurement
 from camac_dra.utils.machine import available_cores
-from camac_dra.utils.schema.environment import EnvironmentConfig
 
 JOB_SECONDS = 0.01  # CPU time of one job
 GOVERNOR_PERIOD = 0.005  # seconds between checks of the CPU time used

@@ -16,6 +16,9 @@ from typing import Any
 
 import numpy as np
 
+from camac_dra.config.schema import Config
+from camac_dra.config.schema.environment import OBJECTIVES, SAMPLED
+from camac_dra.config.validation import validated
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.environment.oracle import record_episodes
 from camac_dra.environment.vector_environment import VectorEnvironment
@@ -26,11 +29,8 @@ from camac_dra.training.evaluation.episodes import EvaluationResult, evaluate
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.persistence.run_directory import METRICS, check_same_settings, comparable_settings
 from camac_dra.training.training_loop import Status
-from camac_dra.utils.config.validation import validated
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.file_handler import atomic_write_text
-from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.environment import OBJECTIVES, SAMPLED
+from camac_dra.utils.files import atomic_write_text
 
 STUDY = "study.json"
 RUNS = "runs"

@@ -24,11 +24,11 @@ from itertools import pairwise
 from pathlib import Path
 
 import camac_dra
+from camac_dra.cluster.ray_internals import saved_address
+from camac_dra.config.code_settings import iter_strings
+from camac_dra.config.config_file import SHIPPED, read_config_file
 from camac_dra.run import COMMANDS, MAIN_JOB, main
 from camac_dra.training.evaluation.workers.spreading import is_spread
-from camac_dra.utils.cluster.ray_internals import saved_address
-from camac_dra.utils.config.code_settings import iter_strings
-from camac_dra.utils.config.config_file import SHIPPED, read_config_file
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.job_paths import mark_as_submitted
 from camac_dra.utils.time_limit import duration

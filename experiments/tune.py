@@ -5,7 +5,7 @@ import sys
 from collections.abc import Sequence
 
 from camac_dra.cli.tune import COMMAND
-from camac_dra.utils.command_line import make_parser, parse_arguments, run_command
+from camac_dra.config.command_line import make_parser, parse_arguments, run_command
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import numpy as np
 
+from camac_dra.config.config_loader import as_dict, build_config
+from camac_dra.config.schema import Config
 from camac_dra.training.experiment import Experiment
-from camac_dra.utils.config.config_loader import as_dict, build_config
-from camac_dra.utils.schema import Config
 from tests.priced import priced
 
 TRAINING_HOURS = 6 * 24

@@ -2,11 +2,11 @@
 
 import numpy as np
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.factory import make_actor
 from camac_dra.models.team import PolicyMapping
-from camac_dra.utils.config.config_loader import build_config
 from tests.priced import priced
 
 SPLIT = 6 * 24

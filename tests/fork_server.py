@@ -74,7 +74,7 @@ def ray_with_forked_workers(**options: Any) -> Iterator[None]:
     import pytest
     import ray
 
-    from camac_dra.utils.cluster.ray_settings import start_ray
+    from camac_dra.cluster.ray_settings import start_ray
 
     with fork_server([*LIBRARIES, *LOCAL_MODULES, *RAY_MODULES]) as folder:
         with light_ray.light_ray(folder), pytest.MonkeyPatch.context() as patch:

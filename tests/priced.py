@@ -8,8 +8,8 @@ import numpy as np
 import pandas as pd
 from numpy.typing import ArrayLike
 
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.schema import Config
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 
 
 def priced(

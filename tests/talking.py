@@ -3,11 +3,11 @@
 import numpy as np
 import torch
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.factory import make_actor
 from camac_dra.models.team import PolicyMapping
-from camac_dra.utils.config.config_loader import build_config
 
 OPTIONS = "environment.dynamics.options"
 

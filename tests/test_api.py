@@ -16,8 +16,8 @@ import pytest
 import torch
 
 import camac_dra
+from camac_dra.config.config_loader import build_config
 from camac_dra.run import main
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from tests import notebook
 

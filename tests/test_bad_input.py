@@ -333,7 +333,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Return a working directory that holds various invalid files."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(
-        "camac_dra.utils.config.requirements.memory_bytes", lambda: 16 * 2**30
+        "camac_dra.config.requirements.memory_bytes", lambda: 16 * 2**30
     )  # independent of this machine
     monkeypatch.setattr("ray.is_initialized", lambda: False)  # as in a fresh process
     for name in ("RAY_ENABLE_AUTO_CONNECT", "RAY_USAGE_STATS_ENABLED"):

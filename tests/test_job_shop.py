@@ -11,6 +11,7 @@ import h5py
 import pytest
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.deployment.runtime.deployment import Deployment
 from camac_dra.environment.score_metric import SHARED_METRICS
 from camac_dra.models import load_policy
@@ -19,7 +20,6 @@ from camac_dra.training.evaluation.comparison import held_out_measures
 from camac_dra.training.evaluation.report import _learning_sections
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.starting_weights import with_starting_weights
-from camac_dra.utils.config.config_loader import build_config
 from experiments.benchmarks._schedule_checker import checked_makespans, read_rows
 from tests.environment.scenarios.job_shop.test_dynamics import awkward_orders
 from tests.recipes import Recipe

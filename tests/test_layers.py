@@ -20,11 +20,14 @@ LAYERS = (
     "models",
     "environment",
     "tables",
+    "reporting",
+    "cluster",
+    "config",
     "utils",
     "migrations",
 )
 CORE = ("models.acting", "models.factory", "deployment.runtime")
-APPLICATIONS = ("apps.shop", "apps.carbon", "apps.holding", "apps.planning")
+APPLICATIONS = ("apps.shop", "apps.carbon", "apps.holding", "apps.planning", "apps.plants")
 WAYS_OF_BIDDING = ("models.forecasting", "models.networks.slack")
 JOB_SHOP = "environment.scenarios.job_shop"
 MANUFACTURING = "environment.scenarios.manufacturing"
@@ -59,7 +62,7 @@ def test_package_imports_follow_the_layer_order(root: Path) -> None:
     result = lint_imports(root / "pyproject.toml", root)
     assert result.returncode == 0, result.stdout
     assert "5 kept, 0 broken" in result.stdout
-    assert "No matches for ignored import" not in result.stdout
+    assert "ignored import" not in result.stdout
 
 
 @pytest.mark.slow
@@ -84,7 +87,8 @@ def test_linter_detects_imports_against_the_order_of_the_applications(root: Path
         "apps.shop": ["apps.carbon"],
         "apps.carbon": ["apps.shop"],
         "apps.holding": ["apps.shop", "apps.carbon"],
-        "apps.planning": ["apps.shop", "apps.carbon", "apps.holding"],
+        "apps.planning": ["apps.shop", "apps.carbon", "apps.holding", "apps.plants"],
+        "apps.plants": ["apps.shop", "apps.carbon", "apps.holding", "apps.planning"],
     }
     sources = {
         importer: "".join(f"import camac_dra.{name}\n" for name in names)
@@ -109,7 +113,7 @@ def test_linter_detects_modules_outside_the_layers(root: Path, tmp_path: Path) -
 
 @pytest.mark.slow
 def test_linter_detects_import_cycles_even_in_type_hints(root: Path, tmp_path: Path) -> None:
-    folders = "deployment training coordination models apps environment tables utils".split()
+    folders = set(LAYERS) - {"run", "precompile", "cli", "migrations"}
     hint = "from typing import TYPE_CHECKING\nif TYPE_CHECKING:\n    from . import a"
     make_package(tmp_path, {})
     for folder in folders:

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from camac_dra import run
-from camac_dra.utils.cluster import ray_internals
+from camac_dra.cluster import ray_internals
 
 
 @pytest.fixture

@@ -9,11 +9,11 @@ import numpy as np
 import pytest
 import yaml
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 from camac_dra.environment import Environment
 from camac_dra.run import main
 from camac_dra.training.experiment import Experiment
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.schema import Config
 from tests.priced import priced
 from tests.test_readme import TEXTS, commands
 from tests.training.foreign_environments import HERE

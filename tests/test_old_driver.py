@@ -4,8 +4,8 @@ import pytest
 import torch
 
 from camac_dra.cli.doctor import Severity, check_gpu
+from camac_dra.config.config_loader import build_config
 from camac_dra.training.algorithms.learner import learner_class_for
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.machine import provenance
 

@@ -9,6 +9,8 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
+from camac_dra.config.code_settings import stored_config
+from camac_dra.config.config_loader import as_portable_dict, build_config
 from camac_dra.coordination import Agent, ConflictResolver, MessageBus, Protocol
 from camac_dra.environment import Environment, VectorEnvironment
 from camac_dra.environment.allocation import allocate, get_mechanism
@@ -17,10 +19,8 @@ from camac_dra.models import DQNAgent
 from camac_dra.rllib import ConflictResolution
 from camac_dra.run import main
 from camac_dra.training import Trainer
-from camac_dra.utils.config.code_settings import stored_config
-from camac_dra.utils.config.config_loader import as_portable_dict, build_config
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.logger import warn_once
 from tests.deployment.small_deployments import ConstantPolicy, make_config
 from tests.deployment.test_deployment import deploy
 

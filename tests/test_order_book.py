@@ -8,12 +8,12 @@ import numpy as np
 import onnxruntime
 import pytest
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment.scenarios.job_shop.order_book.baselines import TardinessCostWithSetups
 from camac_dra.models import load_policy
 from camac_dra.run import main
 from camac_dra.training.evaluation.allocation.tardiness_result import TardinessVerdict
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.utils.config.config_loader import build_config
 from experiments.benchmarks._schedule_checker import checked_metrics, read_rows
 from tests.environment.scenarios.job_shop.test_order_book import awkward_book, problem, started
 from tests.test_job_shop import OPTIONS, command

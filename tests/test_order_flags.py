@@ -10,14 +10,14 @@ import pytest
 from pydantic import BaseModel
 
 from camac_dra.cli.data import with_data
+from camac_dra.config.config_loader import as_yaml, build_config
+from camac_dra.config.schema.traces import DynamicsConfig
 from camac_dra.environment.dynamics_api import dynamics_class
 from camac_dra.environment.scenarios.job_shop.dynamics import JobShop
 from camac_dra.environment.scenarios.job_shop.order_file import OrderFile
 from camac_dra.models.policy_loading import saved_config
 from camac_dra.run import main
-from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import TraceError
-from camac_dra.utils.schema.traces import DynamicsConfig
 
 DATA = ["--config", "job_shop", "--data", "orders.csv", "--columns", "order=Part,time=Span, net"]
 

@@ -12,11 +12,11 @@ from unittest import mock
 import pytest
 
 from camac_dra.apps.holding.deployment.deploy import HoldingRequest
+from camac_dra.config.commands import COMMANDS as UTILITIES
+from camac_dra.config.config_loader import build_config
 from camac_dra.run import COMMANDS, main
 from camac_dra.tables.prices.options import PriceOptions
 from camac_dra.training.persistence import output_folders
-from camac_dra.utils.__main__ import COMMANDS as UTILITIES
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import PlantError
 from camac_dra.utils.job_paths import JOB_CONFIG_VARIABLE
 

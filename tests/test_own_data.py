@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 
 from camac_dra.cli.data import with_data
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment import VectorEnvironment
 from camac_dra.environment.oracle import record_episodes, solve_oracle
 from camac_dra.models.heuristics import make_heuristic
@@ -15,8 +16,7 @@ from camac_dra.run import main
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.studies.benchmark import grid
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.logger import warn_once
 from tests.recipes import Recipe
 
 OPTIONS = "environment.dynamics.options"

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 import torch
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.models import checkpoints, load_policy
 from camac_dra.run import main
 from camac_dra.training.experiment import Experiment
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from experiments.data.ship_agents import ship
 from tests.test_job_shop import command

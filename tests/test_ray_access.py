@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from camac_dra.cli import doctor
-from camac_dra.utils.cluster.ray_settings import start_ray
+from camac_dra.cluster.ray_settings import start_ray
 
 pytestmark = [pytest.mark.ray, pytest.mark.timeout(300)]
 

@@ -1,7 +1,7 @@
 """Our assumptions about Ray core's private names, checked against the installed Ray.
 
 `tests.test_ray_access` checks the loopback interface and the dashboard process,
-`tests.training.test_ray_session` the process groups, and `tests.utils.test_actor_watch` the table of actors.
+`tests.training.test_ray_session` the process groups, and `tests.cluster.test_actor_watch` the actor table.
 """
 
 import ast
@@ -19,9 +19,9 @@ from unittest.mock import Mock
 import pytest
 from ray import cloudpickle
 
+from camac_dra.cluster import ray_internals
+from camac_dra.cluster.ray_settings import start_ray
 from camac_dra.coordination import MessageBus
-from camac_dra.utils.cluster import ray_internals
-from camac_dra.utils.cluster.ray_settings import start_ray
 
 ROOT = Path(__file__).resolve().parents[1]
 PRIVATE = re.compile(r"_(?!_)\w+")
@@ -85,7 +85,7 @@ def test_only_one_module_uses_the_private_names_of_ray_core() -> None:
         for path in paths
         if (names := private_names(path.read_text("utf-8"), uses_rllib=path.parent.name == "rllib"))
     }
-    assert found.pop("camac_dra/utils/cluster/ray_internals.py")
+    assert found.pop("camac_dra/cluster/ray_internals.py")
     assert found == {}
 
 
@@ -149,7 +149,7 @@ def test_importing_the_package_changes_no_attribute_of_ray() -> None:
 
 RECEIVES_A_BUS = """
 import json, pickle, sys, ray
-from camac_dra.utils.cluster.ray_settings import join_ray
+from camac_dra.cluster.ray_settings import join_ray
 from camac_dra.utils.errors import BusClosedError
 join_ray(sys.argv[1])
 bus = pickle.loads(bytes.fromhex(sys.argv[2]))
@@ -174,8 +174,8 @@ def test_shutdown_closes_a_bus_that_was_received_as_a_pickle(ray_cluster: Any) -
 STARTS_SLOWLY = """
 import itertools, json, time, types, ray
 from ray._private import node, services
-from camac_dra.utils.cluster import ray_internals
-from camac_dra.utils.cluster.ray_settings import start_ray
+from camac_dra.cluster import ray_internals
+from camac_dra.cluster.ray_settings import start_ray
 node.time = types.SimpleNamespace(**{**vars(time), "monotonic": itertools.count(step=60).__next__})
 attempts, get_node = itertools.count(), services.get_node
 def get_node_late(*arguments):
@@ -247,7 +247,7 @@ JOINS = """
 import contextlib, io, json, logging, sys, ray
 from unittest.mock import Mock
 from ray._private import node, ray_constants
-from camac_dra.utils.cluster.ray_settings import join_ray
+from camac_dra.cluster.ray_settings import join_ray
 node.GcsClient = Mock(wraps=node.GcsClient, side_effect=OSError if "dead" in sys.argv else None)
 usual = ray_constants.NUM_REDIS_GET_RETRIES
 log = io.StringIO()
@@ -274,8 +274,8 @@ def test_a_dead_head_is_tried_only_a_few_times(ray_cluster: Any) -> None:
 
 SHUTS_DOWN_TWICE = """
 import json, sys, ray
-from camac_dra.utils.cluster.ray_internals import call_before_disconnect
-from camac_dra.utils.cluster.ray_settings import join_ray
+from camac_dra.cluster.ray_internals import call_before_disconnect
+from camac_dra.cluster.ray_settings import join_ray
 seen = []
 def use_ray():
     seen.append(ray.is_initialized() and ray.get(ray.put("usable"), timeout=60))
@@ -293,7 +293,7 @@ def test_each_shutdown_runs_the_callback_once_while_ray_is_usable(ray_cluster: A
 
 @pytest.mark.slow
 def test_the_export_period_follows_rays_setting() -> None:
-    script = "from camac_dra.utils.cluster import ray_internals as r; print(r.metrics_export_seconds())"
+    script = "from camac_dra.cluster import ray_internals as r; print(r.metrics_export_seconds())"
     assert run(script, RAY_metrics_report_interval_ms="2500") == 2.5
 
 

@@ -16,10 +16,10 @@ import pytest
 
 from camac_dra import run
 from camac_dra.apps.holding import schedulers
+from camac_dra.config.config_file import SHIPPED
+from camac_dra.config.config_loader import build_config
 from camac_dra.models.heuristics import HEURISTICS
 from camac_dra.run import main
-from camac_dra.utils.config.config_file import SHIPPED
-from camac_dra.utils.config.config_loader import build_config
 from tests.apps.holding.fakes import FakeScheduler
 from tests.cluster.test_printed_commands import printed_commands
 

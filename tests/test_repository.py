@@ -18,7 +18,7 @@ from packaging.utils import canonicalize_name
 from packaging.version import Version
 
 import camac_dra
-from camac_dra.environment.foreign.factory import LIBRARIES
+from camac_dra.environment.third_party.factory import LIBRARIES
 
 # Drop the variables that an outer make (`make test ARGS=-x`) would pass to an inner one.
 OUTER = ("MAKE", "MFLAGS", "ARGS", "TESTS", "VENV")

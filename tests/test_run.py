@@ -15,13 +15,13 @@ import pytest
 from camac_dra.cli import doctor
 from camac_dra.cli.doctor import Check
 from camac_dra.cli.output import curves_command
+from camac_dra.config.config_file import parse_yaml
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 from camac_dra.models import load_policy
 from camac_dra.run import main
+from camac_dra.tables.file_handler import FileHandler
 from camac_dra.training.experiment import Experiment
-from camac_dra.utils.config.config_file import parse_yaml
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.file_handler import FileHandler
-from camac_dra.utils.schema import Config
 from tests.training.small_runs import metrics_of
 
 

@@ -12,10 +12,10 @@ from typing import Any
 
 import pytest
 
+from camac_dra.config.config_loader import as_yaml, build_config
 from camac_dra.models.checkpoints import read_checkpoint
+from camac_dra.reporting.progress import Display
 from camac_dra.run import main
-from camac_dra.utils.config.config_loader import as_yaml, build_config
-from camac_dra.utils.reporting.progress import Display
 from tests.training.small_runs import SignalAfter, assert_same_training, metrics_of
 
 TIMEOUT = 240.0  # per command, long enough for the slowest machine
@@ -103,7 +103,7 @@ def test_training_prints_a_comparison_with_heuristics_and_the_paths_of_its_resul
 
 KILLED = """
 import signal, sys
-from camac_dra.utils.config.config_loader import as_yaml, build_config
+from camac_dra.config.config_loader import as_yaml, build_config
 from tests.training.small_runs import SignalAfter, train
 train(build_config(sys.argv[1]), SignalAfter(5, signal.SIGKILL))
 """
@@ -155,7 +155,7 @@ def test_run_saves_a_checkpoint_and_exits_cleanly_on_a_signal(
 ) -> None:
     display = SignalAfter(2, number)
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("camac_dra.utils.reporting.progress.make_display", lambda quiet: display)
+    monkeypatch.setattr("camac_dra.reporting.progress.make_display", lambda quiet: display)
     code = main(["--config", small, "--training.num_episodes", "100000", "--training.name", "r"])
     assert code == 128 + number
     assert "Stopping in a few seconds, with a checkpoint" in "\n".join(display.said)
@@ -228,7 +228,7 @@ class FullDisk(Display):
 def test_run_on_a_full_disk_reports_an_error_and_keeps_the_last_checkpoint(
     tmp_path: Path, small: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr("camac_dra.utils.reporting.progress.make_display", lambda quiet: FullDisk())
+    monkeypatch.setattr("camac_dra.reporting.progress.make_display", lambda quiet: FullDisk())
     before = resource.getrlimit(resource.RLIMIT_FSIZE)
     try:
         output_options = ["--training.name", "r", "--training.output_dir", str(tmp_path), "--quiet"]

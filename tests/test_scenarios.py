@@ -12,9 +12,9 @@ import numpy as np
 import pytest
 from pettingzoo.test import parallel_api_test
 
+from camac_dra.config.config_loader import build_config, scenarios
 from camac_dra.environment import VectorEnvironment, parallel_env
 from camac_dra.run import MAIN_JOB, main
-from camac_dra.utils.config.config_loader import build_config, scenarios
 
 FIELDS = {"cloud", "edge", "iot", "manufacturing", "smart_grid", "supply_chain"}
 SHORT = {name: {"environment.max_episode_length": 24} for name in scenarios()}

@@ -4,13 +4,13 @@ import copy
 
 import pytest
 
+from camac_dra.config.code_settings import stored_config
+from camac_dra.config.config_loader import SHIPPED, ConfigLoader, apply_overrides, as_dict, build_config
 from camac_dra.environment import Environment, VectorEnvironment
-from camac_dra.environment.foreign.neighbours import communication_graph
+from camac_dra.environment.third_party.neighbours import communication_graph
 from camac_dra.models import DQNAgent
 from camac_dra.training import Trainer
 from camac_dra.training.custom.overrides import check_unused_changes
-from camac_dra.utils.config.code_settings import stored_config
-from camac_dra.utils.config.config_loader import SHIPPED, ConfigLoader, apply_overrides, as_dict, build_config
 from camac_dra.utils.errors import ConfigurationError, ModelError, TopologyError
 
 EDGES = [{"agents": [0, 1]}, {"agents": [1, 2]}]

@@ -6,8 +6,8 @@ import sys
 import numpy as np
 import pytest
 
+from camac_dra.config.config_loader import as_dict, build_config
 from camac_dra.environment.score_metric import ScoreMetric
-from camac_dra.utils.config.config_loader import as_dict, build_config
 from experiments.simulators.cell_rules import spare_cells, strongest_cell
 from experiments.simulators.signal_rules import EXISTS, GREEN, MAX_PHASES, NUM_FEATURES, greedy, look_ahead
 from tests.test_benchmarks import FOLDER

@@ -7,12 +7,12 @@ import pytest
 import torch
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
+from camac_dra.config.requirements import _route_bytes
 from camac_dra.environment.dynamics_api import fit_to_data
 from camac_dra.models import load_policy
 from camac_dra.models.checkpoints import find_checkpoint, read_checkpoint
 from camac_dra.run import main
 from camac_dra.training.starting_weights import with_starting_weights
-from camac_dra.utils.config.requirements import _route_bytes
 from experiments.benchmarks._schedule_checker import checked_makespans, read_rows
 from tests.environment.scenarios.job_shop.test_dynamics import awkward_orders
 from tests.talking import talking_config

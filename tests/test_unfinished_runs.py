@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from camac_dra.cli.session import local_path
+from camac_dra.config.config_loader import build_config
 from camac_dra.models import load_policy
 from camac_dra.models.checkpoints import read_checkpoint, write_checkpoint
 from camac_dra.models.policy_loading import RecordedPolicy, load_policy_for
@@ -16,8 +17,7 @@ from camac_dra.models.run_status import describe_unfit, training_status
 from camac_dra.run import main
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.training_loop import Status
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.logger import warn_once
 
 FIRST = "checkpoints/iteration_000000"
 

@@ -9,7 +9,7 @@ from typing import Any
 from camac_dra.cli.options import CLUSTER, CONFIG, PROCESSES, WAITING
 from camac_dra.cli.output import current_command, print_location
 from camac_dra.cli.session import cluster_address, prepare_session
-from camac_dra.utils.command_line import EXIT_FAILURE, SETTINGS_HELP, Command, option, output_option
+from camac_dra.config.command_line import EXIT_FAILURE, SETTINGS_HELP, Command, option, output_option
 
 OPTIONS = {
     "--scenarios": option(
@@ -46,9 +46,9 @@ OPTIONS = {
 
 def _benchmark(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     display = prepare_session(quiet=args.quiet)
+    from camac_dra.reporting.progress import WIDTH, show
     from camac_dra.training.studies.benchmark import execute_runs, grid, make_loggers
     from camac_dra.training.studies.benchmark_report import NOTES, BenchmarkResults
-    from camac_dra.utils.reporting.progress import WIDTH, show
 
     folder = Path(args.output)
     address = cluster_address(args)

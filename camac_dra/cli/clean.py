@@ -3,8 +3,8 @@
 import argparse
 from typing import Any
 
-from camac_dra.utils.applications import load_entry_point
-from camac_dra.utils.command_line import Command, check_no_settings, option
+from camac_dra.config.command_line import Command, check_no_settings, option
+from camac_dra.utils.entry_points import load_entry_point
 
 OPTIONS = {
     "--plant": option(
@@ -18,11 +18,11 @@ OPTIONS = {
 
 def _clean(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     check_no_settings(args, overrides)
-    from camac_dra.deployment.plants import clean, is_scheduler
+    from camac_dra.deployment.runtime.connection import is_scheduler
 
     if is_scheduler(args.plant):
         return load_entry_point("release_jobs")(args.plant)
-    cleaned = clean(args.plant)
+    cleaned = load_entry_point("clean_plant")(args.plant)
     print(f"Removed the deployment's limits from {', '.join(cleaned)}" if cleaned else "Nothing to remove")
     return 0
 

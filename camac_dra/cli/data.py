@@ -8,10 +8,10 @@ from typing import Any
 
 from camac_dra.cli.order_flags import ORDER_FLAGS, order_flags, with_order_flags
 from camac_dra.cli.output import print_sentences
-from camac_dra.utils.command_line import output_option, path_option
+from camac_dra.config.command_line import output_option, path_option
+from camac_dra.config.schema import Config
+from camac_dra.config.schema.scenarios import CURRENT_READING, OPTIONS, READING, TEST_OPTIONS
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.scenarios import CURRENT_READING, OPTIONS, READING, TEST_OPTIONS
 
 DATA = {
     "--data": path_option(
@@ -111,10 +111,10 @@ def with_test_files(config: Config, args: argparse.Namespace, overrides: Mapping
         ConfigurationError, OutputError: ``--schedule`` cannot be written, or it or ``--json`` would replace a
             file in use.
     """
+    from camac_dra.config.data_files import data_files
     from camac_dra.environment.dynamics_api import dynamics_class
     from camac_dra.models.checkpoint_config import keeps_stored_config
     from camac_dra.training.evaluation.allocation.schedules import check_schedule_path
-    from camac_dra.utils.data_files import data_files
 
     is_stored = args.checkpoint is not None and keeps_stored_config(args.config, args.size)
     config = with_data(config, args.data, overrides, order_flags(args), trains=False, is_stored=is_stored)

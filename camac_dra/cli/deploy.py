@@ -14,8 +14,7 @@ from camac_dra.cli.data import DATA, SCHEDULE, print_data_notes, with_test_files
 from camac_dra.cli.options import CLUSTER, CONFIG, JSON_OUTPUT, POLICY, SCHEDULER, TRUST
 from camac_dra.cli.output import current_command, curves_command, print_location, training_entry
 from camac_dra.cli.session import cluster_address, prepare_session, resolve_checkpoint_and_config
-from camac_dra.utils.applications import load_entry_point
-from camac_dra.utils.command_line import (
+from camac_dra.config.command_line import (
     EXIT_SIGNAL_BASE,
     SETTINGS_HELP,
     Command,
@@ -24,16 +23,17 @@ from camac_dra.utils.command_line import (
     output_option,
     path_option,
 )
-from camac_dra.utils.config.config_loader import as_yaml, build_config
+from camac_dra.config.config_loader import as_yaml, build_config
+from camac_dra.utils.entry_points import load_entry_point
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.file_handler import StrPath, atomic_write_bytes, is_stream, json_bytes
+from camac_dra.utils.files import StrPath, atomic_write_bytes, is_stream, json_bytes
 
 if TYPE_CHECKING:
+    from camac_dra.config.schema import Config
     from camac_dra.deployment.runtime.deploy import Request
     from camac_dra.deployment.runtime.report import Deployed
     from camac_dra.models.run_status import TrainingStatus
-    from camac_dra.utils.reporting.progress import Display
-    from camac_dra.utils.schema import Config
+    from camac_dra.reporting.progress import Display
     from camac_dra.utils.shop import Schedule
 
 SCHEDULE_FILE = "schedule.csv"  # in the log folder
@@ -119,7 +119,7 @@ OPTIONS = {
 
 
 def _deploy(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
-    from camac_dra.deployment.plants import is_scheduler
+    from camac_dra.deployment.runtime.connection import is_scheduler
 
     if "?" in (args.plant or ""):  # later errors would quote it
         raise ConfigurationError("--plant: must not have a query string. To authenticate, set PLANT_TOKEN")
@@ -223,8 +223,8 @@ def _write_results(
     """Write the JSON file and the report. A trial's comparison then replaces both, if it finishes."""
     from camac_dra.deployment.trial import compare_trial
     from camac_dra.models.checkpoints import checkpoint_name
+    from camac_dra.reporting.progress import show
     from camac_dra.training.evaluation.progress import comparison_progress
-    from camac_dra.utils.reporting.progress import show
 
     log = Path(str(request.log_dir))
     metrics = {
@@ -252,10 +252,10 @@ def _write_results(
 
 def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple[Config, Request]:
     """Build the configuration and the deployment request from the options of the ``deploy`` command."""
+    from camac_dra.config.schema import HAS_AGENTS
     from camac_dra.deployment.runtime.chaos import ChaosSpec
     from camac_dra.deployment.runtime.deploy import Request, refuse_allocation_options
     from camac_dra.deployment.runtime.loop import Options
-    from camac_dra.utils.schema import HAS_AGENTS
 
     chaos = ChaosSpec.parse(args.chaos)
     options = Options(

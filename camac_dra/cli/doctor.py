@@ -18,12 +18,12 @@ from packaging.requirements import Requirement
 from packaging.version import Version
 
 from camac_dra.cli.options import CONFIG, PROCESSES
-from camac_dra.utils.command_line import EXIT_FAILURE, SETTINGS_HELP, Command
-from camac_dra.utils.config.config_loader import build_config
+from camac_dra.config.command_line import EXIT_FAILURE, SETTINGS_HELP, Command
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 from camac_dra.utils.errors import OutputError
-from camac_dra.utils.file_handler import writable_directory
+from camac_dra.utils.files import writable_directory
 from camac_dra.utils.machine import NO_GPU, available_cores, gib, gpu_names, gpu_problem, memory_bytes
-from camac_dra.utils.schema import Config
 
 RECOMMENDED_MEMORY = 4 * 2**30
 RECOMMENDED_SHARED_MEMORY = 512 * 2**20
@@ -33,7 +33,7 @@ RAY_START_TIMEOUT = 90.0
 
 _START_RAY = """
 import ray
-from camac_dra.utils.cluster.ray_settings import start_ray
+from camac_dra.cluster.ray_settings import start_ray
 start_ray(num_cpus=1, object_store_memory=100 * 2**20)
 print("answer", ray.get(ray.remote(lambda: 41 + 1).remote(), timeout=60))
 ray.shutdown()

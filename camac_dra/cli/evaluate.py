@@ -11,14 +11,15 @@ from camac_dra.cli.data import DATA, SCHEDULE, print_data_notes, with_test_files
 from camac_dra.cli.options import CLUSTER, CONFIG, JSON_OUTPUT, POLICY, TRUST
 from camac_dra.cli.output import current_command, print_sentences, training_entry
 from camac_dra.cli.session import cluster_address, prepare_session, resolve_checkpoint_and_config
-from camac_dra.utils.command_line import SETTINGS_HELP, Command, option, output_option
+from camac_dra.config.command_line import SETTINGS_HELP, Command, option, output_option
+from camac_dra.tables.file_handler import FileHandler
 from camac_dra.utils.errors import ConfigurationError, check_integer
-from camac_dra.utils.file_handler import FileHandler, atomic_write_bytes, json_bytes
+from camac_dra.utils.files import atomic_write_bytes, json_bytes
 
 if TYPE_CHECKING:
+    from camac_dra.config.schema import Config
     from camac_dra.environment.heuristic import RequestPolicy
     from camac_dra.training.evaluation.result import ComparisonResult
-    from camac_dra.utils.schema import Config
 
 
 OPTIONS = {
@@ -112,10 +113,10 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     from camac_dra.models.checkpoints import checkpoint_name
     from camac_dra.models.heuristics import make_heuristic
     from camac_dra.models.policy_loading import RecordedPolicy, load_policy_for
+    from camac_dra.reporting.progress import make_display, show
     from camac_dra.training.evaluation.comparison import run_evaluation
     from camac_dra.training.evaluation.tasks import task_for
     from camac_dra.training.evaluation.tasks.baselines import select_heuristics
-    from camac_dra.utils.reporting.progress import make_display, show
 
     _check_outputs(args)
     workers, address = _worker_options(args)

@@ -6,9 +6,9 @@ from typing import Any
 
 from camac_dra.cli.options import POLICY, TRUST
 from camac_dra.cli.session import local_path, prepare_session
-from camac_dra.utils.command_line import Command, check_no_settings, output_option
+from camac_dra.config.command_line import Command, check_no_settings, output_option
+from camac_dra.config.schema.model import SAMPLED
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema.model import SAMPLED
 
 OPTIONS = {
     "--checkpoint": {**POLICY["--checkpoint"], "required": True},

@@ -1,7 +1,7 @@
 """Options that several commands share."""
 
-from camac_dra.utils.command_line import SIZE, flag, option, output_option, path_option
-from camac_dra.utils.schema.model import ACTION_MODES
+from camac_dra.config.command_line import SIZE, flag, option, output_option, path_option
+from camac_dra.config.schema.model import ACTION_MODES
 
 CONFIG = {
     "--config": path_option(

@@ -5,10 +5,10 @@ import re
 from collections.abc import Collection, Mapping
 from typing import Any
 
-from camac_dra.utils.command_line import option
+from camac_dra.config.command_line import option
+from camac_dra.config.schema.environment import EnvironmentConfig
+from camac_dra.config.schema.scenarios import OPTIONS, TEST_OPTIONS
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.schema.scenarios import OPTIONS, TEST_OPTIONS
 
 ORDER_FLAGS = {
     "--columns": option(

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from textwrap import fill
 
-from camac_dra.utils.command_line import module_command
+from camac_dra.config.command_line import module_command
 from camac_dra.utils.urls import redact
 
 _WEB_ADDRESS = re.compile(r"(?i)([\w.-]+[=:])*https?://")  # also --price=URL and kubernetes:URL

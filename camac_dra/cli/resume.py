@@ -7,8 +7,8 @@ from camac_dra.cli.options import CLUSTER, PROCESSES, TRUST, WAITING
 from camac_dra.cli.output import print_location
 from camac_dra.cli.session import cluster_address, prepare_session, resumable_path
 from camac_dra.cli.train import DEPLOYMENT, deployment_request, train_and_evaluate
+from camac_dra.config.command_line import SETTINGS_HELP, Command, path_option
 from camac_dra.training.persistence.stores import is_url
-from camac_dra.utils.command_line import SETTINGS_HELP, Command, path_option
 from camac_dra.utils.errors import ConfigurationError
 
 OPTIONS = {

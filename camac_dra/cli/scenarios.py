@@ -4,8 +4,8 @@ import argparse
 from typing import Any
 
 from camac_dra.cli.output import format_command
-from camac_dra.utils.command_line import Command, check_no_settings
-from camac_dra.utils.config.config_loader import scenarios
+from camac_dra.config.command_line import Command, check_no_settings
+from camac_dra.config.config_loader import scenarios
 
 # Their orders decide the numbers of agents and machines, so they have no size to list.
 _SHOPS = {

@@ -11,18 +11,18 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from camac_dra import __version__
+from camac_dra.cluster.ray_settings import job_address
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema.base import BUILTIN
 from camac_dra.training.persistence.stores import check_no_credentials, is_url, working_copy
-from camac_dra.utils.cluster.ray_settings import job_address
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.file_handler import atomic_directory
+from camac_dra.utils.files import atomic_directory
 from camac_dra.utils.job_paths import find_earlier_output, is_temporary, persistent_output_path, runs_folder
 from camac_dra.utils.machine import permanent_objects
-from camac_dra.utils.schema.base import BUILTIN
 
 if TYPE_CHECKING:
-    from camac_dra.utils.reporting.progress import Display
-    from camac_dra.utils.schema import Config
+    from camac_dra.config.schema import Config
+    from camac_dra.reporting.progress import Display
 
 
 def prepare_session(*, quiet: bool) -> Display:
@@ -32,8 +32,8 @@ def prepare_session(*, quiet: bool) -> Display:
     if not quiet:
         sys.stderr.write(f"camac-dra {__version__}: loading torch\n")
     with permanent_objects() if "torch" not in sys.modules else nullcontext():
-        from camac_dra.utils.cluster.ray_session import quiet_ray
-        from camac_dra.utils.reporting.progress import make_display
+        from camac_dra.cluster.ray_session import quiet_ray
+        from camac_dra.reporting.progress import make_display
 
     quiet_ray()
     return make_display(quiet=quiet)

@@ -15,21 +15,28 @@ from camac_dra.cli.options import CLUSTER, CONFIG, PROCESSES, WAITING
 from camac_dra.cli.order_flags import order_flags
 from camac_dra.cli.output import curves_command, format_command, print_location
 from camac_dra.cli.session import cluster_address, prepare_session
+from camac_dra.config.code_settings import trust_arguments
+from camac_dra.config.command_line import (
+    EXIT_SIGNAL_BASE,
+    SETTINGS_HELP,
+    Command,
+    flag,
+    option,
+    output_option,
+)
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema.scenarios import OPTIONS as OPTIONS_PATH
+from camac_dra.config.schema.scenarios import READING
 from camac_dra.training.persistence.stores import is_url
-from camac_dra.utils.command_line import EXIT_SIGNAL_BASE, SETTINGS_HELP, Command, flag, option, output_option
-from camac_dra.utils.config.code_settings import trust_arguments
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError, TraceError, counted
-from camac_dra.utils.schema.scenarios import OPTIONS as OPTIONS_PATH
-from camac_dra.utils.schema.scenarios import READING
 
 if TYPE_CHECKING:
+    from camac_dra.config.schema import Config
     from camac_dra.deployment.runtime.deploy import Request
     from camac_dra.deployment.runtime.report import Deployed
+    from camac_dra.reporting.progress import Display
     from camac_dra.training.evaluation.result import ComparisonResult
     from camac_dra.training.experiment import Experiment
-    from camac_dra.utils.reporting.progress import Display
-    from camac_dra.utils.schema import Config
 
 DEPLOYED = "deployed"  # the log folder of --deploy, inside the run
 DEPLOYMENT = {
@@ -143,7 +150,7 @@ def show_results(experiment: Experiment, comparison: ComparisonResult, deployed:
     """Print the table, the verdict, the locations of the results and the next step."""
     from camac_dra.deployment.runtime.runtime_telemetry import format_traffic
     from camac_dra.environment.dynamics_api import dynamics_class
-    from camac_dra.utils.reporting.progress import show
+    from camac_dra.reporting.progress import show
 
     run = experiment.run.path
     show(comparison.table())

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 from camac_dra.cli.options import CLUSTER, CONFIG, PROCESSES
 from camac_dra.cli.output import format_command
 from camac_dra.cli.session import cluster_address, prepare_session
+from camac_dra.config.command_line import SETTINGS_HELP, Command, flag, option, output_option, path_option
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment.score_metric import ScoreMetric
-from camac_dra.utils.command_line import SETTINGS_HELP, Command, flag, option, output_option, path_option
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -40,10 +40,10 @@ def _tune(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
         raise ConfigurationError(f"--samples: must be at least 1, got {args.samples}")
     config = build_config(args.config, overrides, args.size)
     display = prepare_session(quiet=args.quiet)
+    from camac_dra.cluster.ray_session import ray_session
     from camac_dra.environment.dynamics_api import make_room_for_data
     from camac_dra.training.studies.search import BEST, RESULTS, Search, num_grid_points, read_space
     from camac_dra.training.studies.tuning import num_extra_processes, wait_for_trials
-    from camac_dra.utils.cluster.ray_session import ray_session
 
     config = make_room_for_data(config, overrides, trains=True)
     space = read_space(args.space, config)

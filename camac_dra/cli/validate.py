@@ -6,8 +6,8 @@ from typing import Any
 from camac_dra.cli.data import DATA, print_data_notes, with_data
 from camac_dra.cli.options import CONFIG
 from camac_dra.cli.order_flags import order_flags
-from camac_dra.utils.command_line import SETTINGS_HELP, Command, path_option
-from camac_dra.utils.config.config_loader import build_config
+from camac_dra.config.command_line import SETTINGS_HELP, Command, path_option
+from camac_dra.config.config_loader import build_config
 
 OPTIONS = {
     "config": path_option(

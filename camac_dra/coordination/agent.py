@@ -17,9 +17,8 @@ from camac_dra.coordination.deployed_environment import DeployedEnvironment
 from camac_dra.coordination.message_bus import Envelope, MessageBus, default_bus, warn_of_bypassed_override
 from camac_dra.coordination.state_sync import StateSync
 from camac_dra.environment.adapters.dicts import Environment
-from camac_dra.environment.foreign.values import copy_data
+from camac_dra.environment.third_party.values import copy_data
 from camac_dra.models.acting import JointPolicy, Policy
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.customisation import Fixed, accepts, overridden_methods, signature_of
 from camac_dra.utils.errors import (
     AgentError,
@@ -31,6 +30,7 @@ from camac_dra.utils.errors import (
     check_one_of,
 )
 from camac_dra.utils.imports import exit_as_error
+from camac_dra.utils.logger import warn_once
 
 STATE_UPDATE = "state_update"
 """The `type` of a message whose `data` is the sender's state."""

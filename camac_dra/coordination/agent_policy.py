@@ -12,9 +12,9 @@ from camac_dra.models.acting import Policy
 from camac_dra.models.base import BaseModel
 from camac_dra.models.dqn_agent import DQNAgent
 from camac_dra.models.factory import as_policy, check_input_size
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.customisation import accepts, function_of, overridden_methods
 from camac_dra.utils.errors import AgentError
+from camac_dra.utils.logger import warn_once
 
 
 def make_policy(model: Any, env: Environment, seed: int | None) -> Policy:

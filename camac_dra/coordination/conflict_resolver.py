@@ -5,13 +5,13 @@ from typing import Any
 
 import numpy as np
 
+from camac_dra.config.schema.resolver import Conflict, Resolver
 from camac_dra.environment.allocation import STRATEGIES, allocate, get_mechanism
 from camac_dra.environment.allocation.claims import ClaimMechanism
 from camac_dra.environment.allocation.interface import load_mechanism
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.customisation import Default, overridden_methods, warn_if_nothing_is_overridden
 from camac_dra.utils.errors import AllocationError, ResourceError, check_list, check_number, check_one_of
-from camac_dra.utils.schema.resolver import Conflict, Resolver
+from camac_dra.utils.logger import warn_once
 
 __all__ = ["Conflict", "ConflictResolver"]
 

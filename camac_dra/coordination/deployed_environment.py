@@ -4,11 +4,11 @@ import copy
 from collections.abc import Callable
 from typing import Any, NoReturn
 
+from camac_dra.config.schema import CoordinationConfig, EnvironmentConfig
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.environment.topology import Topology
 from camac_dra.utils.errors import AgentError
-from camac_dra.utils.schema import CoordinationConfig, EnvironmentConfig
 
 
 class DeployedEnvironment(Environment):

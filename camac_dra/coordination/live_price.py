@@ -11,9 +11,9 @@ from enum import Enum
 
 import numpy as np
 
+from camac_dra.config.schema.environment import EnvironmentConfig
+from camac_dra.config.schema.observations import observer_spec
 from camac_dra.coordination.training_clock import TrainingClock
-from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.schema.observations import observer_spec
 
 MAX_PRICE = 100.0  # multiples of the mean weight; a higher price is treated as a unit error or a glitch
 _MAX_SPIKE = 500.0  # multiples of the usual price; power markets cap their prices at about 300

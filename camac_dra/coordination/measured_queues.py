@@ -11,6 +11,9 @@ from datetime import datetime
 
 import numpy as np
 
+from camac_dra.config.schema.base import SECONDS
+from camac_dra.config.schema.environment import EnvironmentConfig
+from camac_dra.config.schema.traces import DynamicsConfig
 from camac_dra.coordination.live_price import PriceSchedule
 from camac_dra.coordination.plant_history import PlantHistory
 from camac_dra.coordination.training_clock import TrainingClock
@@ -19,9 +22,6 @@ from camac_dra.environment.allocation.deadlines import add_arrivals, deferrable_
 from camac_dra.environment.dynamics import Offer, Outcome, World
 from camac_dra.environment.dynamics.queues import Draw, Queues
 from camac_dra.environment.state import Past
-from camac_dra.utils.schema.base import SECONDS
-from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.schema.traces import DynamicsConfig
 
 
 class MeasuredQueues(Queues):

@@ -31,7 +31,6 @@ from camac_dra.coordination.bus.opening import (
 )
 from camac_dra.coordination.bus.outbox import DeadLetter, encode
 from camac_dra.coordination.bus.shard import shard_of
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.customisation import overridden_methods
 from camac_dra.utils.errors import (
     BusArgumentError,
@@ -43,7 +42,8 @@ from camac_dra.utils.errors import (
     check_rows,
     check_text,
 )
-from camac_dra.utils.file_handler import StrPath
+from camac_dra.utils.files import StrPath
+from camac_dra.utils.logger import warn_once
 
 __all__ = ["DeadLetter", "Envelope", "MessageBus", "default_bus"]
 

@@ -15,6 +15,7 @@ from typing import Any, ClassVar, cast
 
 import numpy as np
 
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.coordination.live_price import LivePrice, PriceSchedule, PriceSource
 from camac_dra.coordination.measured_queues import MeasuredQueues
 from camac_dra.coordination.plant_history import PlantHistory
@@ -27,7 +28,6 @@ from camac_dra.environment.settings import environment_section
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.vector_environment import MakeDynamics, VectorEnvironment
 from camac_dra.utils.errors import ConfigurationError, PlantError
-from camac_dra.utils.schema.environment import EnvironmentConfig
 
 _ROUNDING = 1e-9
 

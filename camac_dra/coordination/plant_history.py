@@ -14,10 +14,10 @@ from pathlib import Path
 
 import numpy as np
 
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.state import Past
 from camac_dra.utils.errors import OutputError
-from camac_dra.utils.file_handler import atomic_write_bytes
-from camac_dra.utils.schema.environment import EnvironmentConfig
+from camac_dra.utils.files import atomic_write_bytes
 
 HISTORY_FILE = "history.npz"
 _SERIES = ("price", "published", "arrivals")

@@ -14,6 +14,8 @@ from typing import Any, Literal, get_args
 
 import numpy as np
 
+from camac_dra.config.schema import CoordinationConfig
+from camac_dra.config.validation import validated
 from camac_dra.coordination.agent import Agent
 from camac_dra.coordination.agreement.protocols import ProtocolAgreement, agreement_among
 from camac_dra.coordination.conflict_resolver import Conflict, ConflictResolver
@@ -22,10 +24,9 @@ from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.environment.agreement import AgreementContext
 from camac_dra.environment.allocation import get_mechanism
 from camac_dra.environment.request_reader import RequestReader
-from camac_dra.utils.config.validation import validated, warn_once
 from camac_dra.utils.customisation import Default, accepts, overridden_methods
 from camac_dra.utils.errors import AllocationError, ProtocolError, check_instance, check_list, check_one_of
-from camac_dra.utils.schema import CoordinationConfig
+from camac_dra.utils.logger import warn_once
 
 Strategy = Literal["centralized", "distributed_consensus", "gossip"]
 STRATEGIES: tuple[Strategy, ...] = get_args(Strategy)

@@ -5,7 +5,6 @@ from typing import Literal, get_args
 
 import numpy as np
 
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import (
     ConfigurationError,
     check_instance,
@@ -15,6 +14,7 @@ from camac_dra.utils.errors import (
     check_one_of,
     check_text,
 )
+from camac_dra.utils.logger import warn_once
 
 Order = Literal["simultaneous", "round_robin", "random", "priority"]
 ORDERS: tuple[Order, ...] = get_args(Order)

@@ -9,12 +9,12 @@ from zoneinfo import ZoneInfo
 
 import numpy as np
 
+from camac_dra.config.schema.base import SECONDS
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.environment.dynamics.queues import Queues
 from camac_dra.environment.state import Past
-from camac_dra.utils.schema.base import SECONDS
-from camac_dra.utils.schema.environment import EnvironmentConfig
 
 if TYPE_CHECKING:  # it loads pandas, which agents' processes do not need
     from camac_dra.environment.dynamics.replay import ReplayDynamics

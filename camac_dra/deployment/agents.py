@@ -3,18 +3,18 @@
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from camac_dra.cluster.ray_session import own_address
+from camac_dra.config.config_loader import Source, build_config
+from camac_dra.config.schema import HAS_AGENTS
 from camac_dra.coordination.agent import Agent
 from camac_dra.deployment.runtime.chaos import ChaosSpec
 from camac_dra.deployment.runtime.deploy import Request, deploy
 from camac_dra.deployment.runtime.deployment import Options
 from camac_dra.deployment.runtime.report import Deployed
 from camac_dra.models.checkpoint_config import checkpoint_and_config
-from camac_dra.utils.cluster.ray_session import own_address
-from camac_dra.utils.config.config_loader import Source, build_config
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.file_handler import StrPath
+from camac_dra.utils.files import StrPath
 from camac_dra.utils.imports import portable_path
-from camac_dra.utils.schema import HAS_AGENTS
 
 
 def deploy_agent(

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import numpy as np
 
+from camac_dra.config.schema import Config
 from camac_dra.deployment.runtime.deploy import Request
 from camac_dra.environment.agreement import Agreement
 from camac_dra.environment.vector_environment import VectorEnvironment
@@ -20,7 +21,6 @@ from camac_dra.training.evaluation.result import ComparisonResult
 from camac_dra.training.evaluation.tasks.baselines import select_heuristics
 from camac_dra.training.online_learning import LearningPolicy
 from camac_dra.training.persistence.run_directory import REPORT
-from camac_dra.utils.schema import Config
 
 
 class RecordedGrants:

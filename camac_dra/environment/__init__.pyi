@@ -4,6 +4,6 @@ from .adapters.pettingzoo import parallel_env as parallel_env
 from .adapters.rllib import RLlibEnvironment as RLlibEnvironment
 from .allocation.constraints import Constraints as Constraints
 from .dynamics import Dynamics as Dynamics
-from .foreign import ForeignVectorEnvironment as ForeignVectorEnvironment
+from .third_party import ThirdPartyVectorEnvironment as ThirdPartyVectorEnvironment
 from .topology import Topology as Topology
 from .vector_environment import VectorEnvironment as VectorEnvironment

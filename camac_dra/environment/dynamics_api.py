@@ -13,17 +13,18 @@ from typing import Any, ClassVar
 
 import numpy as np
 
+from camac_dra.config.config_loader import import_callable
+from camac_dra.config.schema import Config
+from camac_dra.config.schema.base import Section
+from camac_dra.config.schema.environment import EnvironmentConfig
+from camac_dra.config.schema.scenarios import KINDS, READING
+from camac_dra.config.validation import checked
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.score_metric import EFFICIENCY, REWARD, SHARED_METRICS, ScoreMetric
 from camac_dra.environment.state import EnvironmentState, Offer, Outcome, World
-from camac_dra.utils.config.config_loader import import_callable
-from camac_dra.utils.config.validation import checked, warn_once
 from camac_dra.utils.customisation import Fixed
 from camac_dra.utils.errors import ConfigurationError, find_case_duplicates
-from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.base import Section
-from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.schema.scenarios import KINDS, READING
+from camac_dra.utils.logger import warn_once
 from camac_dra.utils.shop import Schedule
 from camac_dra.utils.upload.local_files import with_local_paths
 

@@ -9,8 +9,8 @@ from xml.etree.ElementTree import ParseError
 
 import networkx as nx
 
+from camac_dra.config.schema.topology import TopologyOptions
 from camac_dra.utils.errors import TopologyError, did_you_mean
-from camac_dra.utils.schema.topology import TopologyOptions
 from camac_dra.utils.upload.local_files import local_copy
 
 _MAX_EDGES = 2_000_000  # about half a gigabyte; a larger graph is probably a mistake

@@ -13,13 +13,13 @@ from typing import Any
 
 import numpy as np
 
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.dynamics_api import Dynamics
 from camac_dra.environment.rewards.objective import Objective
 from camac_dra.environment.settings import environment_section
 from camac_dra.environment.state import World
 from camac_dra.environment.vector_environment import UnobservedEnvironment
 from camac_dra.utils.errors import OracleError
-from camac_dra.utils.schema.environment import EnvironmentConfig
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,11 +8,11 @@ from typing import Any
 import numpy as np
 from gymnasium import spaces
 
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.market import PRICES, demand_curves, non_increasing
 from camac_dra.environment.state import EnvironmentState, Offer
 from camac_dra.utils.errors import ActionError, check_array, check_each
-from camac_dra.utils.schema.environment import EnvironmentConfig
 
 
 class RequestReader:

@@ -5,9 +5,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Literal
 
+from camac_dra.config.schema import EnvironmentConfig
+from camac_dra.config.schema.third_party import INFO
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema import EnvironmentConfig
-from camac_dra.utils.schema.foreign import INFO
 
 SHARED_METRICS = (  # of an episode in any scenario: those of `compute_episode_metrics`, and ``earned``
     *("reward", "earned", "efficiency", "success_rate", "jain", "utilisation", "conflict_rate", "waited"),

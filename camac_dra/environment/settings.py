@@ -9,9 +9,9 @@ from typing import Any
 
 import numpy as np
 
-from camac_dra.utils.config.validation import report_unused, settled
+from camac_dra.config.schema import Config, CoordinationConfig, EnvironmentConfig
+from camac_dra.config.validation import report_unused, settled
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema import Config, CoordinationConfig, EnvironmentConfig
 
 # Append new streams at the end, so that the existing ones keep their random numbers.
 STREAMS = ("exogenous", "mechanism", "communication", "preference")

@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Any, get_args
 
 import numpy as np
 
-from camac_dra.utils.config.validation import warn_once
+from camac_dra.config.schema.topology import TopologyKind, TopologyOptions
 from camac_dra.utils.customisation import Fixed, overridden_methods
 from camac_dra.utils.errors import TopologyError, check_amount, check_one_of
-from camac_dra.utils.schema.topology import TopologyKind, TopologyOptions
+from camac_dra.utils.logger import warn_once
 
 if TYPE_CHECKING:
     import networkx as nx

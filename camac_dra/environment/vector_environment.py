@@ -20,6 +20,8 @@ from typing import Any, cast
 import numpy as np
 from gymnasium import spaces
 
+from camac_dra.config.schema.environment import OBJECTIVES, SUM_OVER_RESOURCES, EnvironmentConfig
+from camac_dra.config.schema.resolver import as_mechanism
 from camac_dra.environment.agreement import AGREEMENTS, Agreement, AgreementContext, apply_agreement
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.contention import ContentionModel
@@ -39,8 +41,6 @@ from camac_dra.environment.topology import CurrentTopology, Topology
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.utils.customisation import Fixed
 from camac_dra.utils.errors import ActionError, CheckpointError, ConfigurationError, check_integer
-from camac_dra.utils.schema.environment import OBJECTIVES, SUM_OVER_RESOURCES, EnvironmentConfig
-from camac_dra.utils.schema.resolver import as_mechanism
 from camac_dra.utils.shop import Schedule
 
 MakeDynamics = Callable[[EnvironmentConfig, Constraints, int], Dynamics]

@@ -1,4 +1,4 @@
-"""The module paths that stored files name, and where their classes are now."""
+"""The module paths that stored files and the manual of 0.5.0 name, and where their contents are now."""
 
 import sys
 from functools import partial
@@ -7,6 +7,18 @@ from importlib.machinery import ModuleSpec
 from importlib.util import module_from_spec
 from typing import Any
 
+_SECTIONS = {  # by module of the schema
+    "": "About Config CoordinationConfig EnvironmentConfig ModelConfig Section TrainingConfig",
+    ".base": "Count Section",
+    ".constraints": "ConstraintsConfig GroupConfig",
+    ".environment": "EnvironmentConfig ObjectiveWeights",
+    ".model": "ModelConfig",
+    ".scenarios": "ScenarioTraits",
+    ".topology": "EdgeConfig TopologyOptions",
+    ".traces": "DynamicsConfig PriceTableConfig ReplayConfig ReplayEvaluation SessionPlan SessionsConfig "
+    "SessionsEvaluation SyntheticConfig",
+    ".training": "TrainingConfig",
+}
 STORED_NAMES: dict[str, dict[str, str]] = {  # {stored module: {class: its module}}
     # RLlib's checkpoints
     "camac_dra.environment.faces": {},
@@ -17,7 +29,25 @@ STORED_NAMES: dict[str, dict[str, str]] = {  # {stored module: {class: its modul
     "camac_dra.scheduling": {},
     "camac_dra.scheduling.plan": {"Plan": "camac_dra.apps.shop.scheduling"},
     # Pickled configurations
-    "camac_dra.utils.loaded_config": {"LoadedConfig": "camac_dra.utils.config.loaded_config"},
+    "camac_dra.utils.loaded_config": {"LoadedConfig": "camac_dra.config.loaded_config"},
+    "camac_dra.utils.config": {},
+    "camac_dra.utils.config.loaded_config": {"LoadedConfig": "camac_dra.config.loaded_config"},
+    **{
+        f"camac_dra.utils.schema{module}": dict.fromkeys(names.split(), f"camac_dra.config.schema{module}")
+        for module, names in _SECTIONS.items()
+    },
+    "camac_dra.utils.config.config_loader": {
+        "ScriptPath": "camac_dra.utils.imports",
+        "build_config": "camac_dra.config.config_loader",
+    },
+    # Users' scripts and copies of cluster/slurm.sh
+    "camac_dra.utils.command_line": {"run_subcommand": "camac_dra.config.command_line"},
+    "camac_dra.deployment.plants": dict.fromkeys(
+        ("CgroupPlant", "KubernetesPlant", "WebPlant"), "camac_dra.apps.plants"
+    ),
+    "camac_dra.utils.cluster": {},
+    "camac_dra.utils.cluster.ray_session": {"ray_session": "camac_dra.cluster.ray_session"},
+    "camac_dra.utils.cluster.ray_internals": {"drop_dashboard_process": "camac_dra.cluster.ray_internals"},
 }
 
 

@@ -9,9 +9,13 @@ from typing import Any, Protocol, runtime_checkable
 import numpy as np
 import torch
 
+from camac_dra.config.schema import Config
+from camac_dra.config.schema.algorithms import spec_for
+from camac_dra.config.schema.model import ACTION_MODES, MOST_LIKELY, SAMPLED
+from camac_dra.config.validation import shown
 from camac_dra.environment.agreement import Agreement
-from camac_dra.environment.foreign.hearing import Hearing
-from camac_dra.environment.foreign.masks import MASK
+from camac_dra.environment.third_party.hearing import Hearing
+from camac_dra.environment.third_party.masks import MASK
 from camac_dra.models.actor import Actor
 from camac_dra.models.agent_spaces import AgentSpaces
 from camac_dra.models.boards import BoardDecider, board_model_of
@@ -37,7 +41,6 @@ from camac_dra.models.stacking import (
     to_rows,
 )
 from camac_dra.models.team import PolicyMapping
-from camac_dra.utils.config.validation import shown, warn_once
 from camac_dra.utils.errors import (
     ConfigurationError,
     ModelError,
@@ -46,9 +49,7 @@ from camac_dra.utils.errors import (
     check_one_of,
     did_you_mean,
 )
-from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.algorithms import spec_for
-from camac_dra.utils.schema.model import ACTION_MODES, MOST_LIKELY, SAMPLED
+from camac_dra.utils.logger import warn_once
 
 _ACTION_STREAM = 2**31 + 2  # decouples action sampling from an environment with the same seed
 

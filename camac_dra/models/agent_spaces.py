@@ -5,7 +5,7 @@ from typing import Any
 
 import numpy as np
 
-from camac_dra.environment.foreign.spaces import MASK, CommonSpaces
+from camac_dra.environment.third_party.spaces import MASK, CommonSpaces
 from camac_dra.models.spaces import Description, describe_observation_space, describe_space, space_of
 from camac_dra.utils.errors import ConfigurationError, ModelError
 

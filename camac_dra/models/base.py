@@ -26,14 +26,14 @@ from typing import Any, ClassVar
 import torch
 from torch import nn
 
+from camac_dra.config.schema.model import NETWORKS
 from camac_dra.models.checkpoints import TrainedPolicy, checkpoint_folder_of, read_policy
 from camac_dra.models.deciding import Decider
 from camac_dra.models.files import load_weights, read_model_file, reporting_corruption, write_model_file
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.customisation import Fixed, overridden_methods, signature_of
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelError, check_integer
-from camac_dra.utils.file_handler import StrPath
-from camac_dra.utils.schema.model import NETWORKS
+from camac_dra.utils.files import StrPath
+from camac_dra.utils.logger import warn_once
 
 
 class BaseModel(nn.Module, ABC):

@@ -4,15 +4,15 @@ import re
 from pathlib import Path
 from typing import Any
 
+from camac_dra.config.config_loader import ConfigLoader, Source, apply_overrides, build_config
+from camac_dra.config.schema import Config
+from camac_dra.config.schema.algorithms import AUCTION_PPO
+from camac_dra.config.schema.scenarios import CURRENT_READING, OPTIONS, READING, TEST_OPTIONS
 from camac_dra.models.checkpoints import find_checkpoint, read_config_text, read_manifest
 from camac_dra.models.policy_loading import changed_overrides, saved_config
-from camac_dra.utils.config.config_loader import ConfigLoader, Source, apply_overrides, build_config
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
-from camac_dra.utils.file_handler import StrPath
+from camac_dra.utils.files import StrPath
 from camac_dra.utils.imports import CODE_SETTINGS, with_code_paths
-from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.algorithms import AUCTION_PPO
-from camac_dra.utils.schema.scenarios import CURRENT_READING, OPTIONS, READING, TEST_OPTIONS
 
 
 def keeps_stored_config(source: Source, size: str | None) -> bool:

@@ -31,14 +31,18 @@ import numpy as np
 import torch
 from gymnasium import spaces
 
+from camac_dra.config.config_file import MAX_CONFIG_BYTES, parse_yaml
+from camac_dra.config.schema import EnvironmentConfig
+from camac_dra.config.schema.base import BUILTIN
+from camac_dra.config.schema.model import ACTION_MODES, MOST_LIKELY
+from camac_dra.config.schema.scenarios import pin_traits
+from camac_dra.config.validation import shown
 from camac_dra.migrations import checkpoints as legacy
 from camac_dra.migrations.settings import pin_reading_version
 from camac_dra.migrations.stored_state import complete_manifest, paused_absent_agents
 from camac_dra.models.files import dump_tensors, load_tensors, reporting_corruption, to_plain
 from camac_dra.models.team import PolicyMapping
 from camac_dra.models.version_1 import migrate_parts
-from camac_dra.utils.config.config_file import MAX_CONFIG_BYTES, parse_yaml
-from camac_dra.utils.config.validation import shown
 from camac_dra.utils.errors import (
     CheckpointError,
     ConfigurationError,
@@ -46,13 +50,8 @@ from camac_dra.utils.errors import (
     TrainingDivergedError,
     check_one_of,
 )
-from camac_dra.utils.file_handler import StrPath, atomic_directory, json_bytes
-from camac_dra.utils.input_files import read_file
+from camac_dra.utils.files import StrPath, atomic_directory, json_bytes, read_file
 from camac_dra.utils.machine import made_by, memory_bytes
-from camac_dra.utils.schema import EnvironmentConfig
-from camac_dra.utils.schema.base import BUILTIN
-from camac_dra.utils.schema.model import ACTION_MODES, MOST_LIKELY
-from camac_dra.utils.schema.scenarios import pin_traits
 
 _log = logging.getLogger(__name__)
 FORMAT = "camac-dra checkpoint"

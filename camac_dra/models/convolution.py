@@ -5,7 +5,7 @@ import math
 import torch
 from torch import nn
 
-from camac_dra.environment.foreign.pictures import Picture
+from camac_dra.environment.third_party.pictures import Picture
 
 PICTURE_FEATURES = 128
 _MIN_SIDE_FOR_STRIDES = 36  # pixels; smaller pictures would lose their detail in the wide first filter

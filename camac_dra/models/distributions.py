@@ -15,9 +15,9 @@ import torch
 from gymnasium import spaces
 from torch.nn import functional
 
-from camac_dra.environment.foreign.action_parts import MixedSpace, choices
-from camac_dra.environment.foreign.actions import float_bounds, unit_scaling
-from camac_dra.environment.foreign.masks import component_masks
+from camac_dra.environment.third_party.action_parts import MixedSpace, choices
+from camac_dra.environment.third_party.actions import float_bounds, unit_scaling
+from camac_dra.environment.third_party.masks import component_masks
 from camac_dra.utils.errors import ActionError, CapabilityError, ConfigurationError
 
 MASKED_LOGIT = -1e9  # logit of categories that do not exist; finite, so that 0 * log(0) stays 0

@@ -14,7 +14,7 @@ from torch import nn
 from torch.nn.modules.batchnorm import _BatchNorm
 from torch.nn.modules.dropout import _DropoutNd
 
-from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.logger import warn_once
 
 Forward = Callable[[torch.Tensor], torch.Tensor]
 

@@ -10,9 +10,13 @@ import torch
 from gymnasium import spaces
 from torch import nn
 
-from camac_dra.environment.foreign.pictures import Picture
+from camac_dra.config.config_loader import import_callable
+from camac_dra.config.schema import Config, ModelConfig
+from camac_dra.config.schema.algorithms import AUCTION_PPO, bidding_spec, spec_for
+from camac_dra.config.schema.model import ENTITY_MODELS, NETWORKS
 from camac_dra.environment.observations.board_rows import NUM_MARKERS
 from camac_dra.environment.observations.observer import PARTIAL_PER_RESOURCE
+from camac_dra.environment.third_party.pictures import Picture
 from camac_dra.models.acting import JointPolicy, Policy
 from camac_dra.models.actor import Actor
 from camac_dra.models.base import BaseModel, EntityModel, class_path, has_own_forward
@@ -47,13 +51,9 @@ from camac_dra.models.networks.graph import GraphNeuralNetwork
 from camac_dra.models.policy_network import PolicyNetwork
 from camac_dra.models.scaling import EntityScaler, ObservationScaler
 from camac_dra.models.team import PolicyMapping
-from camac_dra.utils.config.config_loader import import_callable
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.customisation import signature_of
 from camac_dra.utils.errors import CamacError, ConfigurationError, ModelError
-from camac_dra.utils.schema import Config, ModelConfig
-from camac_dra.utils.schema.algorithms import AUCTION_PPO, bidding_spec, spec_for
-from camac_dra.utils.schema.model import ENTITY_MODELS, NETWORKS
+from camac_dra.utils.logger import warn_once
 from camac_dra.utils.upload.local_files import with_local_paths
 
 _HEADS: dict[str, Callable[[spaces.Space], ActionHead]] = {  # by `AlgorithmSpec.head`

@@ -15,8 +15,7 @@ from torch import nn
 
 from camac_dra.migrations import models
 from camac_dra.utils.errors import CamacError, CheckpointError
-from camac_dra.utils.file_handler import StrPath, atomic_write_bytes
-from camac_dra.utils.input_files import read_file
+from camac_dra.utils.files import StrPath, atomic_write_bytes, read_file
 from camac_dra.utils.machine import made_by, memory_bytes
 
 logger = logging.getLogger(__name__)

@@ -9,7 +9,7 @@ from typing import Any
 import torch
 from torch import nn
 
-from camac_dra.environment.foreign.pictures import Picture
+from camac_dra.environment.third_party.pictures import Picture
 from camac_dra.models.convolution import PictureEncoder
 from camac_dra.models.tanh import Tanh
 from camac_dra.utils.errors import ConfigurationError, ModelError, check_integer, check_one_of

@@ -9,9 +9,9 @@ from typing import Any
 
 import numpy as np
 
-from camac_dra.environment.foreign.hearing import graph_rows, present_senders
-from camac_dra.environment.foreign.named_neighbours import sender_indices
-from camac_dra.environment.foreign.values import to_real_array
+from camac_dra.environment.third_party.hearing import graph_rows, present_senders
+from camac_dra.environment.third_party.named_neighbours import sender_indices
+from camac_dra.environment.third_party.values import to_real_array
 from camac_dra.models.team import PolicyMapping
 from camac_dra.utils.errors import ModelError
 

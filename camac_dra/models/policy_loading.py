@@ -12,7 +12,14 @@ import numpy as np
 import torch
 from gymnasium import spaces
 
-from camac_dra.environment.foreign import ForeignFactory
+from camac_dra.config.code_settings import Trust, stored_config, untrusted_code, with_loaded_code_trusted
+from camac_dra.config.config_file import inline_yaml
+from camac_dra.config.config_loader import import_callable, is_within, raw_value, with_placeholders
+from camac_dra.config.schema import Config, EnvironmentConfig
+from camac_dra.config.schema.algorithms import spec_for
+from camac_dra.config.schema.model import MOST_LIKELY
+from camac_dra.config.validation import plain, plain_settings
+from camac_dra.environment.third_party import ThirdPartyFactory
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.migrations.checkpoints import drop_retired_settings
 from camac_dra.models.acting import JointPolicy
@@ -36,21 +43,9 @@ from camac_dra.models.team import PolicyMapping
 from camac_dra.models.transfer import network_of, transferred_team
 from camac_dra.models.version_1 import reporting_inexact_migration
 from camac_dra.utils import shell
-from camac_dra.utils.config.code_settings import (
-    Trust,
-    stored_config,
-    untrusted_code,
-    with_loaded_code_trusted,
-)
-from camac_dra.utils.config.config_file import inline_yaml
-from camac_dra.utils.config.config_loader import import_callable, is_within, raw_value, with_placeholders
-from camac_dra.utils.config.validation import plain, plain_settings
 from camac_dra.utils.errors import CheckpointError
-from camac_dra.utils.file_handler import StrPath
+from camac_dra.utils.files import StrPath
 from camac_dra.utils.imports import CODE_SETTINGS, HOW_TO_TRUST
-from camac_dra.utils.schema import Config, EnvironmentConfig
-from camac_dra.utils.schema.algorithms import spec_for
-from camac_dra.utils.schema.model import MOST_LIKELY
 
 
 def load_policy(path: StrPath, *, trust: Trust = False) -> JointPolicy:
@@ -157,7 +152,7 @@ def load_policy_for(
     """
     policy = _load_checkpoint_policy(path, trust, problem)
     if env is None:
-        env = VectorEnvironment(problem) if problem.factory is None else ForeignFactory.of(problem)(1, 0)
+        env = VectorEnvironment(problem) if problem.factory is None else ThirdPartyFactory.of(problem)(1, 0)
         env.close()  # its spaces are all that is needed
     assert policy.team is not None
     assert policy.config is not None

@@ -7,6 +7,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from camac_dra.config.command_line import module_command
+from camac_dra.config.schema.algorithms import bidding_spec
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.checkpoints import (
     CONFIG,
@@ -18,10 +20,8 @@ from camac_dra.models.checkpoints import (
     read_config_text,
     read_manifest,
 )
-from camac_dra.utils.command_line import module_command
-from camac_dra.utils.config.validation import warn_once
-from camac_dra.utils.file_handler import StrPath
-from camac_dra.utils.schema.algorithms import bidding_spec
+from camac_dra.utils.files import StrPath
+from camac_dra.utils.logger import warn_once
 
 PROVENANCE = "provenance.json"  # in a run's folder
 STARTING_WEIGHTS = "starting_weights"  # replaces the name ``trained``

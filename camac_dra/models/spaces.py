@@ -6,8 +6,8 @@ from typing import Any
 import numpy as np
 from gymnasium import spaces
 
-from camac_dra.environment.foreign.action_parts import MixedSpace, Simplex, is_simplex
-from camac_dra.environment.foreign.values import ordered_characters
+from camac_dra.environment.third_party.action_parts import MixedSpace, Simplex, is_simplex
+from camac_dra.environment.third_party.values import ordered_characters
 from camac_dra.utils.errors import ConfigurationError
 
 Description = dict[str, Any]

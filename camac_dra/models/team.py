@@ -9,10 +9,10 @@ from typing import Any
 import numpy as np
 from gymnasium import spaces
 
-from camac_dra.environment.foreign import ThirdPartyEnvironment
-from camac_dra.environment.foreign.neighbours import PERFECT_CHANNEL, ChannelModel, LinkTable, as_table
-from camac_dra.environment.foreign.pictures import Picture
-from camac_dra.environment.foreign.training_view import TrainingView, flat_inputs
+from camac_dra.environment.third_party import ThirdPartyEnvironment
+from camac_dra.environment.third_party.neighbours import PERFECT_CHANNEL, ChannelModel, LinkTable, as_table
+from camac_dra.environment.third_party.pictures import Picture
+from camac_dra.environment.third_party.training_view import TrainingView, flat_inputs
 from camac_dra.migrations.stored_state import complete_team
 from camac_dra.models.agent_spaces import AgentSpaces
 from camac_dra.models.spaces import describe_space, space_of

@@ -2,14 +2,14 @@
 
 from dataclasses import replace
 
-from camac_dra.environment.foreign.neighbours import LinkTable, communication_graph
+from camac_dra.config.schema import EnvironmentConfig
+from camac_dra.config.schema.third_party import GRAPH_SETTINGS
+from camac_dra.config.validation import plain
+from camac_dra.environment.third_party.neighbours import LinkTable, communication_graph
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.base import EntityModel
 from camac_dra.models.team import PolicyMapping
-from camac_dra.utils.config.validation import plain
 from camac_dra.utils.errors import CheckpointError
-from camac_dra.utils.schema import EnvironmentConfig
-from camac_dra.utils.schema.foreign import GRAPH_SETTINGS
 
 
 def network_of(policy: JointPolicy) -> object:

@@ -8,7 +8,7 @@ from typing import Any
 import torch
 from torch import nn
 
-from camac_dra.environment.foreign.pictures import Picture
+from camac_dra.environment.third_party.pictures import Picture
 from camac_dra.models.base import BaseModel
 from camac_dra.models.layers import (
     MLP,

@@ -11,20 +11,20 @@ from typing import Any
 
 import numpy as np
 
+from camac_dra.config.code_settings import stored_config
+from camac_dra.config.config_loader import as_yaml
+from camac_dra.config.schema import Config, EnvironmentConfig
+from camac_dra.config.schema.environment import OBJECTIVES, SAMPLED
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import make_dynamics
-from camac_dra.environment.foreign import group_of
+from camac_dra.environment.third_party import group_of
 from camac_dra.environment.topology import Topology
 from camac_dra.migrations import checkpoints as legacy
 from camac_dra.migrations.models import COMMIT, InexactError
 from camac_dra.migrations.observations import Problem
 from camac_dra.models.files import reporting_corruption
 from camac_dra.models.team import PolicyMapping
-from camac_dra.utils.config.code_settings import stored_config
-from camac_dra.utils.config.config_loader import as_yaml
 from camac_dra.utils.errors import CheckpointError
-from camac_dra.utils.schema import Config, EnvironmentConfig
-from camac_dra.utils.schema.environment import OBJECTIVES, SAMPLED
 
 
 @contextmanager

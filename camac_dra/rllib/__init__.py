@@ -3,6 +3,7 @@
 See ``docs/rllib.md`` for how to use them in an RLlib configuration.
 """
 
+from camac_dra.cluster.ray_settings import start_ray
 from camac_dra.environment.adapters.rllib import RLlibEnvironment
 from camac_dra.rllib.arrays import APPOArrays, IMPALAArrays, PPOArrays
 from camac_dra.rllib.auctions import PPOAuctions
@@ -11,7 +12,6 @@ from camac_dra.rllib.modules import network_spec
 from camac_dra.rllib.policies import policies, save_policies
 from camac_dra.rllib.sampling_learners import on_env_runners
 from camac_dra.rllib.scaling import ObservationScaling
-from camac_dra.utils.cluster.ray_settings import start_ray
 
 __all__ = [
     "APPOArrays",

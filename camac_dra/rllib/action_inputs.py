@@ -17,7 +17,7 @@ from ray.rllib.core.distribution.torch.torch_distribution import (
 )
 from torch import nn
 
-from camac_dra.environment.foreign.action_parts import (
+from camac_dra.environment.third_party.action_parts import (
     CONTAINERS,
     MixedSpace,
     choices,
@@ -26,7 +26,7 @@ from camac_dra.environment.foreign.action_parts import (
     leaves,
     nest,
 )
-from camac_dra.environment.foreign.actions import float_bounds, unit_scaling
+from camac_dra.environment.third_party.actions import float_bounds, unit_scaling
 from camac_dra.models.distributions import MASKED_LOGIT
 from camac_dra.rllib.distributions import Categorical
 from camac_dra.utils.errors import CapabilityError

@@ -23,6 +23,7 @@ from ray.rllib.core.columns import Columns
 from ray.rllib.env import INPUT_ENV_SINGLE_SPACES
 from ray.rllib.evaluation.postprocessing import Postprocessing
 
+from camac_dra.cluster.ray_settings import ensure_ray
 from camac_dra.rllib.critics import Inputs, critic_inputs
 from camac_dra.rllib.env_runner import ArrayEnvRunner
 from camac_dra.rllib.episodes import ACTIVE, DISCOUNTS, MASK, TEAM, TRUNCATED, ArrayEpisodes
@@ -36,7 +37,6 @@ from camac_dra.rllib.sampling_learners import SamplesInLearners, learners_sample
 from camac_dra.rllib.third_party import is_vectorized, script_problem
 from camac_dra.training.algorithms.learner import as_tensor
 from camac_dra.training.algorithms.ppo import generalized_advantages
-from camac_dra.utils.cluster.ray_settings import ensure_ray
 from camac_dra.utils.errors import CapabilityError, ConfigurationError, TrainingDivergedError
 from camac_dra.utils.imports import portable_path
 

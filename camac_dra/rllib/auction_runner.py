@@ -19,6 +19,7 @@ from ray.rllib.utils.metrics import (
     EPISODE_RETURN_MIN,
 )
 
+from camac_dra.config.schema.base import shown
 from camac_dra.environment.allocation.serving import requesters
 from camac_dra.environment.observations.board_rows import PackedRows
 from camac_dra.environment.scenarios.job_shop.listed_auctions import (
@@ -52,7 +53,6 @@ from camac_dra.rllib.modules import BidderModule
 from camac_dra.rllib.running import EpisodeSummary
 from camac_dra.utils.customisation import is_customised
 from camac_dra.utils.errors import CapabilityError, ConfigurationError, TrainingDivergedError
-from camac_dra.utils.schema.base import shown
 
 _MIN_GAP = 1e-4  # relative to the others; keeps bids apart in a resolver that rounds them
 

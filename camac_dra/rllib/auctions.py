@@ -15,6 +15,8 @@ from ray.rllib.connectors.connector_v2 import ConnectorV2
 from ray.rllib.core.columns import Columns
 from ray.rllib.core.rl_module.rl_module import RLModuleSpec
 
+from camac_dra.config.requirements import MAX_SECONDS
+from camac_dra.config.schema.training import ROLLOUTS_PER_PROBLEM
 from camac_dra.rllib.arrays import ArrayPPO, PPOArrays, standardize
 from camac_dra.rllib.auction_episodes import SCORES, AuctionEpisodes
 from camac_dra.rllib.auction_runner import AuctionEnvRunner
@@ -24,8 +26,6 @@ from camac_dra.rllib.episodes import LOWER_BIDS, WEIGHTS
 from camac_dra.rllib.module_parts import NETWORK
 from camac_dra.rllib.modules import BidderModule, NetworkSpec
 from camac_dra.rllib.third_party import is_vectorized
-from camac_dra.utils.config.requirements import MAX_SECONDS
-from camac_dra.utils.schema.training import ROLLOUTS_PER_PROBLEM
 
 AUCTION_OPTIONS = ("rollouts_per_problem", "scale_by_problem", "update_share", "message_dropout")
 

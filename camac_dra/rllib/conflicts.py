@@ -9,7 +9,13 @@ import numpy as np
 from ray.rllib.callbacks.callbacks import RLlibCallback
 
 from camac_dra.environment.allocation import get_mechanism
-from camac_dra.environment.foreign.conflicts import FAIRNESS, GAVE_WAY, RATE, ClaimSettings, gave_way_by_agent
+from camac_dra.environment.third_party.conflicts import (
+    FAIRNESS,
+    GAVE_WAY,
+    RATE,
+    ClaimSettings,
+    gave_way_by_agent,
+)
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.rllib.env_runner import ArrayEnv
 from camac_dra.training.metrics import CONFLICTS

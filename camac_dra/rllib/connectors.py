@@ -21,14 +21,14 @@ from ray.rllib.utils.filter import RunningStat
 from ray.rllib.utils.numpy import SMALL_NUMBER
 from torch import nn
 
-from camac_dra.environment.foreign.action_parts import CONTAINERS, leaves
+from camac_dra.environment.third_party.action_parts import CONTAINERS, leaves
 from camac_dra.models.actor import Actor
 from camac_dra.models.distributions import GaussianHead, SquashedGaussianHead
 from camac_dra.models.layers import MLP
 from camac_dra.rllib.env_runner import ArrayEnvRunner
 from camac_dra.rllib.internals import connector_pipelines
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CapabilityError
+from camac_dra.utils.logger import warn_once
 
 Weights = dict[str, torch.Tensor]
 

@@ -33,11 +33,11 @@ from ray.rllib.utils.metrics import (
 )
 from ray.rllib.utils.spaces.space_utils import clip_action, unsquash_action
 
-from camac_dra.environment.foreign.action_parts import MixedSpace
-from camac_dra.environment.foreign.base import ThirdPartyEnvironment
-from camac_dra.environment.foreign.env_context import in_worker
-from camac_dra.environment.foreign.gymnasium_envs import GymnasiumEnvironment
-from camac_dra.environment.foreign.mask_sources import check_observed_masks
+from camac_dra.environment.third_party.action_parts import MixedSpace
+from camac_dra.environment.third_party.base import ThirdPartyEnvironment
+from camac_dra.environment.third_party.env_context import in_worker
+from camac_dra.environment.third_party.gymnasium_envs import GymnasiumEnvironment
+from camac_dra.environment.third_party.mask_sources import check_observed_masks
 from camac_dra.environment.vector_api import StepResult, VectorMultiAgentEnvironment
 from camac_dra.environment.vector_environment import VectorEnvironment, shuffle_instances
 from camac_dra.rllib.critics import has_centralized_critic
@@ -57,8 +57,8 @@ from camac_dra.rllib.sampling_learners import learners_sample
 from camac_dra.rllib.third_party import is_vectorized, vector_environment
 from camac_dra.training.algorithms.learner import moved_steps
 from camac_dra.training.rollout.credit import Outcomes, RewardCredit, team_column
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
+from camac_dra.utils.logger import warn_once
 from camac_dra.utils.machine import keep_freed_memory
 
 logger = logging.getLogger(__name__)

@@ -6,19 +6,19 @@ import torch
 from ray.rllib.core.columns import Columns
 from ray.rllib.core.rl_module.torch import TorchRLModule
 
-from camac_dra.environment.foreign.pictures import Picture
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
+from camac_dra.config.schema.model import ENTITY_MODELS
 from camac_dra.environment.observations.row_space import RowSpace
+from camac_dra.environment.third_party.pictures import Picture
 from camac_dra.models.actor import Actor
 from camac_dra.models.factory import has_boards, has_network_class, make_actor
 from camac_dra.models.team import SHARED, PolicyMapping
 from camac_dra.rllib.action_inputs import network_action_space
 from camac_dra.rllib.episodes import MASK, without_mask
 from camac_dra.rllib.scaling import make_scaler
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ModelError
-from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.model import ENTITY_MODELS
+from camac_dra.utils.logger import warn_once
 
 # Keys of ``model_config``
 NETWORK = "network"  # the settings of the ``model`` section, except ``convolution``

@@ -30,7 +30,10 @@ from ray.rllib.core.rl_module.torch import TorchRLModule
 from ray.rllib.utils.schedules.scheduler import Scheduler
 from torch import nn
 
-from camac_dra.environment.foreign.action_parts import CONTAINERS
+from camac_dra.config.config_loader import as_portable_dict, import_callable
+from camac_dra.config.schema import Config
+from camac_dra.config.schema.algorithms import ALGORITHM_SPECS, AUCTION_PPO
+from camac_dra.environment.third_party.action_parts import CONTAINERS
 from camac_dra.models.actor import Actor
 from camac_dra.models.distributions import CategoricalHead
 from camac_dra.models.factory import make_critic
@@ -56,12 +59,9 @@ from camac_dra.rllib.module_parts import (
 )
 from camac_dra.training.algorithms.learner import as_tensor
 from camac_dra.training.algorithms.ppo import centralized_input
-from camac_dra.utils.config.config_loader import as_portable_dict, import_callable
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CapabilityError, ConfigurationError, check_one_of
 from camac_dra.utils.imports import SCRIPT, portable_path
-from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.algorithms import ALGORITHM_SPECS, AUCTION_PPO
+from camac_dra.utils.logger import warn_once
 
 MEMORY = "memory"  # key of a recurrent network's hidden state
 

@@ -10,8 +10,18 @@ from ray.rllib.algorithms.algorithm import Algorithm
 from ray.rllib.env.multi_agent_env_runner import MultiAgentEnvRunner
 from ray.rllib.utils.metrics import ENV_RUNNER_RESULTS, EPISODE_LEN_MAX, NUM_ENV_STEPS_SAMPLED_LIFETIME
 
-from camac_dra.environment.foreign.action_parts import leaves
-from camac_dra.environment.foreign.pictures import Picture
+from camac_dra.config.config_loader import (
+    as_yaml,
+    build_config,
+    check_storable,
+    describe_unsaved_code,
+    unimportable_functions,
+)
+from camac_dra.config.schema import Config
+from camac_dra.config.schema.algorithms import AUCTION_PPO
+from camac_dra.config.validation import plain
+from camac_dra.environment.third_party.action_parts import leaves
+from camac_dra.environment.third_party.pictures import Picture
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.checkpoints import Checkpoint, write_checkpoint
 from camac_dra.models.factory import input_shape
@@ -39,19 +49,9 @@ from camac_dra.rllib.modules import (
 from camac_dra.rllib.running import EpisodeSummary
 from camac_dra.rllib.third_party import MIN_EPISODE_LIMIT, factory_of
 from camac_dra.rllib.wrappers import TrainedEnvironment, inspect_environment
-from camac_dra.utils.config.config_loader import (
-    as_yaml,
-    build_config,
-    check_storable,
-    describe_unsaved_code,
-    unimportable_functions,
-)
-from camac_dra.utils.config.validation import plain
 from camac_dra.utils.errors import CapabilityError, ConfigurationError, check_one_of
-from camac_dra.utils.file_handler import StrPath
+from camac_dra.utils.files import StrPath
 from camac_dra.utils.imports import SCRIPT
-from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.algorithms import AUCTION_PPO
 
 SHARINGS = (SHARED, "by_group", "per_agent")
 MAPPING_TRIALS = 64  # number of episodes used to check that policy_mapping_fn is constant

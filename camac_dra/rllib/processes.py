@@ -17,6 +17,12 @@ from ray.rllib.algorithms.impala import IMPALAConfig
 from ray.rllib.env.env_runner_group import EnvRunnerGroup
 from ray.rllib.env.multi_agent_env_runner import MultiAgentEnvRunner
 
+from camac_dra.cluster.actor_watch import ActorWatch
+from camac_dra.cluster.nodes import free_resources, learner_bundle
+from camac_dra.cluster.ray_internals import ActorRecord, actor_id
+from camac_dra.cluster.ray_session import in_short
+from camac_dra.config.requirements import sampled
+from camac_dra.config.schema import Config, TrainingConfig
 from camac_dra.models.team import PolicyMapping
 from camac_dra.rllib.internals import (
     add_pending_runners,
@@ -29,13 +35,7 @@ from camac_dra.rllib.run_config import algorithm_config
 from camac_dra.rllib.strict import PROBE_TIMEOUT, raise_without_env_runners, with_mixin
 from camac_dra.training.rollout.worker_pool import STOP_TIMEOUT, warn_of_late_workers
 from camac_dra.training.worker_start import constructor_failure, remote_failure
-from camac_dra.utils.cluster.actor_watch import ActorWatch
-from camac_dra.utils.cluster.nodes import free_resources, learner_bundle
-from camac_dra.utils.cluster.ray_internals import ActorRecord, actor_id
-from camac_dra.utils.cluster.ray_session import in_short
-from camac_dra.utils.config.requirements import sampled
 from camac_dra.utils.errors import CamacError, ClusterError
-from camac_dra.utils.schema import Config, TrainingConfig
 
 RELEASE_TIMEOUT = 10.0  # seconds for ended processes to release their cores; a suspended one takes 5
 

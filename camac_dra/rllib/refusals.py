@@ -10,8 +10,8 @@ from ray.rllib.callbacks.callbacks import RLlibCallback
 from ray.rllib.core.rl_module.multi_rl_module import MultiRLModule
 from ray.rllib.utils import force_list
 
-from camac_dra.environment.foreign.action_parts import MixedSpace, choices
-from camac_dra.environment.foreign.spaces import CommonSpaces
+from camac_dra.environment.third_party.action_parts import MixedSpace, choices
+from camac_dra.environment.third_party.spaces import CommonSpaces
 from camac_dra.rllib.episodes import MASK
 from camac_dra.rllib.internals import custom_connectors
 from camac_dra.rllib.modules import MODULES, is_centralized

@@ -13,6 +13,9 @@ from ray.rllib.callbacks.callbacks import RLlibCallback
 from ray.rllib.core.rl_module.multi_rl_module import MultiRLModuleSpec
 from ray.rllib.core.rl_module.torch import TorchRLModule
 
+from camac_dra.config.requirements import sampled
+from camac_dra.config.schema import RLLIB_TYPES, Config
+from camac_dra.config.schema.algorithms import AUCTION_PPO
 from camac_dra.models.team import PolicyMapping
 from camac_dra.rllib.arrays import APPOArrays, IMPALAArrays, PPOArrays
 from camac_dra.rllib.auctions import AUCTION_OPTIONS, PPOAuctions
@@ -39,10 +42,7 @@ from camac_dra.training.algorithms.learner import FINAL_RATE_FRACTION, total_env
 from camac_dra.training.algorithms.optimization import LearningScheduler
 from camac_dra.training.algorithms.ppo import VALUE_WEIGHT
 from camac_dra.training.starting_weights import policy_seed, seeded_torch
-from camac_dra.utils.config.requirements import sampled
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema import RLLIB_TYPES, Config
-from camac_dra.utils.schema.algorithms import AUCTION_PPO
 
 _TRAINING_SETTINGS = (
     "learning_rate",

@@ -10,6 +10,8 @@ from ray.rllib.callbacks.callbacks import RLlibCallback
 from ray.rllib.core.columns import Columns
 from ray.rllib.env.env_context import EnvContext
 
+from camac_dra.cluster.work_time import WORK_CLOCK
+from camac_dra.config.schema import Config
 from camac_dra.coordination.agreement import make_agreement
 from camac_dra.environment.adapters.rllib import RLlibEnvironment
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
@@ -18,8 +20,6 @@ from camac_dra.rllib.episodes import ACTIVE, ArrayEpisodes
 from camac_dra.rllib.failures import ReportingEnvRunner
 from camac_dra.training.environments import vector_factory
 from camac_dra.training.rollout.monitors import ExperienceMonitor
-from camac_dra.utils.cluster.work_time import WORK_CLOCK
-from camac_dra.utils.schema import Config
 
 STEPS_DONE = "steps_done"  # key of ``env_config``: the run's environment steps before RLlib was started
 TEAM = "team"  # key of ``env_config``: the run's `PolicyMapping`

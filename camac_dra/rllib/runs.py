@@ -15,6 +15,10 @@ from ray.rllib.algorithms.algorithm import Algorithm
 from ray.rllib.utils.metrics import ENV_RUNNER_SAMPLING_TIMER, LEARNER_UPDATE_TIMER, TIMERS
 from ray.rllib.utils.replay_buffers.multi_agent_episode_buffer import MultiAgentEpisodeReplayBuffer
 
+from camac_dra.cluster.nodes import OpenRequest, learner_bundle
+from camac_dra.cluster.work_time import WAITING_SHARE, waiting_share
+from camac_dra.config.requirements import sampled
+from camac_dra.config.schema import Config
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.actor import Actor
 from camac_dra.models.files import tensors_to_arrays, to_plain
@@ -32,12 +36,8 @@ from camac_dra.training.initial_agents import InitialAgents
 from camac_dra.training.metrics import CONFLICTS, Counters
 from camac_dra.training.rollout.outage import OutageTimer
 from camac_dra.training.training_loop import GRACE_SECONDS, IDLE_SECONDS
-from camac_dra.utils.cluster.nodes import OpenRequest, learner_bundle
-from camac_dra.utils.cluster.work_time import WAITING_SHARE, waiting_share
-from camac_dra.utils.config.requirements import sampled
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ClusterError
-from camac_dra.utils.schema import Config
+from camac_dra.utils.logger import warn_once
 from camac_dra.utils.signals import Interrupter
 
 MAX_RESTART_SHARE = 0.25  # of the time, for restarts that take returning machines back

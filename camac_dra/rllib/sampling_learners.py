@@ -26,10 +26,10 @@ from ray.rllib.utils.metrics import (
     TIMERS,
 )
 
+from camac_dra.cluster.work_time import WORK_CLOCK
 from camac_dra.rllib.failures import on_learners
 from camac_dra.training.rollout.worker_pool import STOP_TIMEOUT
 from camac_dra.training.worker_start import local_failure
-from camac_dra.utils.cluster.work_time import WORK_CLOCK
 from camac_dra.utils.errors import CamacError, CapabilityError, WorkerStartError
 
 

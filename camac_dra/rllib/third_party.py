@@ -9,16 +9,16 @@ from gymnasium import spaces
 from ray.rllib.utils.numpy import flatten_inputs_to_1d_tensor
 from ray.rllib.utils.spaces.space_utils import get_base_struct_from_space
 
-from camac_dra.environment.foreign import ForeignFactory, ThirdPartyEnvironment
-from camac_dra.environment.foreign.conflicts import ClaimSettings
-from camac_dra.environment.foreign.env_context import CONFIG, is_multi_agent_class
-from camac_dra.environment.foreign.neighbours import check_can_hear, communication_graph
-from camac_dra.environment.foreign.spaces import CommonSpaces, without_mask
-from camac_dra.environment.foreign.training_view import TrainingView
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import EnvironmentConfig
+from camac_dra.environment.third_party import ThirdPartyEnvironment, ThirdPartyFactory
+from camac_dra.environment.third_party.conflicts import ClaimSettings
+from camac_dra.environment.third_party.env_context import CONFIG, is_multi_agent_class
+from camac_dra.environment.third_party.neighbours import check_can_hear, communication_graph
+from camac_dra.environment.third_party.spaces import CommonSpaces, without_mask
+from camac_dra.environment.third_party.training_view import TrainingView
 from camac_dra.rllib.internals import registered_creator
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.imports import SCRIPT, portable_path
-from camac_dra.utils.schema import EnvironmentConfig
 
 MIN_EPISODE_LIMIT = 10_000  # steps; RLlib has no limit, but environment.factory needs one
 ORDER_TRIALS = 8  # random observations per agent, on which two ways of flattening must agree
@@ -41,12 +41,12 @@ def _is_pettingzoo_class(env: Any) -> bool:
     return any(base.__module__ == "pettingzoo.utils.env" for base in bases)  # an optional dependency
 
 
-def factory_of(config: Any) -> ForeignFactory:
+def factory_of(config: Any) -> ThirdPartyFactory:
     """Return the factory of an RLlib configuration whose environment has an `env_creator`."""
     creator = env_creator(config.env)
     assert creator is not None
     options = dict(config.env_config)
-    return ForeignFactory(
+    return ThirdPartyFactory(
         portable_path(creator), options if _is_pettingzoo_class(config.env) else {CONFIG: options}
     )
 

@@ -14,9 +14,10 @@ import numpy as np
 from gymnasium import Wrapper
 from gymnasium.wrappers import OrderEnforcing
 
+from camac_dra.config.schema import EnvironmentConfig
 from camac_dra.environment.adapters.rllib import RLlibEnvironment
-from camac_dra.environment.foreign import ForeignVectorEnvironment
-from camac_dra.environment.foreign.conflicts import ClaimSettings
+from camac_dra.environment.third_party import ThirdPartyVectorEnvironment
+from camac_dra.environment.third_party.conflicts import ClaimSettings
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.agent_spaces import AgentSpaces
@@ -25,7 +26,6 @@ from camac_dra.rllib.connectors import USE_RLLIB
 from camac_dra.rllib.env_runner import ArrayEnvRunner
 from camac_dra.rllib.third_party import differently_flattened, env_creator, is_vectorized
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
-from camac_dra.utils.schema import EnvironmentConfig
 
 MAX_TRIAL_STEPS = 32
 
@@ -65,10 +65,10 @@ def inspect_environment(runner: Any) -> TrainedEnvironment:
     return TrainedEnvironment(PolicyMapping.of(core), core.spaces.names, None, core.claims)
 
 
-def _as_third_party(env: Any) -> ForeignVectorEnvironment:
+def _as_third_party(env: Any) -> ThirdPartyVectorEnvironment:
     """Wrap an environment of RLlib's own env runner, to read its agents and spaces."""
     try:
-        core = ForeignVectorEnvironment(lambda: env)
+        core = ThirdPartyVectorEnvironment(lambda: env)
     except ConfigurationError as error:
         raise CapabilityError(f"environment: {error}. Instead, {USE_RLLIB}") from error
     if (agent := differently_flattened(core.spaces)) is not None:

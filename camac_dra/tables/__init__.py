@@ -1,29 +1,21 @@
-"""Readers for tables of demand and prices. `read_demand` is the entry point.
+"""Readers for users' tables of orders, prices and traces. The public names load on first use.
 
-The package's layers are listed below, highest first. A layer imports only from itself and from lower layers,
-so there are no import cycles.
+- ``orders`` reads the shops of ``utils.shop``, with ``order_table/``, ``shop_formats`` and ``shop_limits``.
+- ``prices/`` reads price tables, and ``event_times`` the time columns of events such as charging sessions.
+- ``strict_csv`` reads the scenarios' traces, whose columns are fixed. ``trace_cache`` keeps the small ones.
 
-- ``event_times``: the time columns of a trace of events, such as charging sessions.
-- ``prices/``: price tables, aligned with the steps of the demand.
-- ``reading``: the pipeline from a file to a `Demand`.
-- ``row_forms``, ``step_length``, ``summary``, ``demand``: the choice of time steps, the resulting `Demand`
-  and its summary.
-- ``rows/``: selection and repair of rows.
-- ``inference/``: the rules that find the time, agent, resource and amount columns.
-- ``options``: the user's overrides of those rules.
+They build on these layers, highest first:
+
+- ``inference/``: the rules that find the time columns; ``options`` has the user's overrides.
 - ``table``, ``columns``, ``job_steps``, ``slurm``: a `Table` of parsed columns.
 - ``io/``: file formats, read into cells of text.
 - ``cells/``: parsers for headings, numbers, timestamps and time zones.
-
-``strict_csv`` belongs to no layer. It reads the trace files of scenarios. These files have fixed columns, so
-the columns' roles need not be inferred. ``trace_cache`` keeps what was read from the small ones.
-``orders`` reads the shops of ``utils.shop``, with ``order_table/``, ``shop_formats`` and ``shop_limits``.
+- ``text/``: compression, workbooks, encodings, separators and decimal signs.
 """
 
-from camac_dra.tables.columns import Kind
-from camac_dra.tables.demand import Demand
-from camac_dra.tables.options import Columns
-from camac_dra.tables.reading import read_demand
-from camac_dra.tables.table import Table, read_table
+import lazy_loader  # type: ignore[import-untyped]
 
-__all__ = ["Columns", "Demand", "Kind", "Table", "read_demand", "read_table"]
+__getattr__, __dir__, __all__ = lazy_loader.attach(
+    "camac_dra",
+    submod_attrs={"apps.planning.demand.reading": ["read_demand"], "tables.table": ["Table", "read_table"]},
+)

@@ -17,7 +17,7 @@ import pyarrow.compute as pc
 from camac_dra.tables.cells import headings, numbers, timestamps
 from camac_dra.tables.cells.texts import sample_texts, share
 from camac_dra.tables.io.files import Cells
-from camac_dra.utils.tabular.decimals import Choice, Clues, DecimalRule
+from camac_dra.tables.text.decimals import Choice, Clues, DecimalRule
 
 _MAJORITY = 0.8  # share of the cells that determines a column's type
 _PAIR = r"[^=,\s]+=[^=,\s]+"

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from camac_dra.tables.cells.timestamps import SECONDS_PER_UNIT
 from camac_dra.tables.columns import Kind
 from camac_dra.tables.table import Table
+from camac_dra.tables.text.layout import plain_heading
 from camac_dra.utils.errors import TraceError
-from camac_dra.utils.tabular.layout import plain_heading
 
 NONE = "none"  # for --agent and --resource: no column has that role
 ROWS = "rows"  # for --amount: each row counts as 1

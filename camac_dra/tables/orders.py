@@ -25,13 +25,13 @@ from camac_dra.tables.order_table.reading import Reading, read_rows
 from camac_dra.tables.order_table.table import OrderTable
 from camac_dra.tables.shop_formats import has_instance, parse_instances
 from camac_dra.tables.strict_csv import resolve_path
-from camac_dra.utils.config.validation import warn_once
+from camac_dra.tables.text.header import find_header_with, folded
+from camac_dra.tables.text.limits import MAX_BYTES
+from camac_dra.tables.text.text import TextFile, head_of, with_line_feeds
+from camac_dra.tables.text.workbook import is_workbook, sheet_names
 from camac_dra.utils.errors import ConfigurationError, TraceError, check_one_of, refuse_doubts
+from camac_dra.utils.logger import warn_once
 from camac_dra.utils.shop import NO_FAMILY, Shop
-from camac_dra.utils.tabular.header import find_header_with, folded
-from camac_dra.utils.tabular.limits import MAX_BYTES
-from camac_dra.utils.tabular.text import TextFile, head_of, with_line_feeds
-from camac_dra.utils.tabular.workbook import is_workbook, sheet_names
 
 _CHECKSUM_BYTES = 2**22
 _TEXT_LAYOUT = "It is a benchmark's text file, so orders and machines are named from order_0 and machine_0."

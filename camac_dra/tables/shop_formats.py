@@ -20,8 +20,8 @@ from dataclasses import dataclass
 from itertools import dropwhile, islice, pairwise
 from pathlib import Path
 
+from camac_dra.config.schema.base import shown
 from camac_dra.utils.errors import TraceError, float_or_nan
-from camac_dra.utils.schema.base import shown
 
 Route = list[dict[int, float]]  # each operation's time by machine, counted from 0
 

@@ -5,9 +5,9 @@ from itertools import accumulate
 
 import numpy as np
 
+from camac_dra.tables.text.text import TextFile, with_line_feeds
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.shop import Shop
-from camac_dra.utils.tabular.text import TextFile, with_line_feeds
 
 # Limits per plain job shop. The simulator holds arrays with the sizes of the two products.
 MAX_OPERATIONS = 25_000

@@ -15,17 +15,17 @@ import pandas as pd
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from camac_dra.config.schema.base import BUILTIN, shown
 from camac_dra.tables.cells.timestamps import offset_seconds
 from camac_dra.tables.cells.zones import offset_zone
-from camac_dra.utils.config.validation import warn_once
+from camac_dra.tables.text import decimals
+from camac_dra.tables.text.header import data_above, find_header_with, folded
+from camac_dra.tables.text.layout import Header
+from camac_dra.tables.text.limits import MAX_BYTES
+from camac_dra.tables.text.rows import read_rows
+from camac_dra.tables.text.text import TextFile, head_of, with_line_feeds
 from camac_dra.utils.errors import TraceError, check_one_of, did_you_mean, find_case_duplicates
-from camac_dra.utils.schema.base import BUILTIN, shown
-from camac_dra.utils.tabular import decimals
-from camac_dra.utils.tabular.header import data_above, find_header_with, folded
-from camac_dra.utils.tabular.layout import Header
-from camac_dra.utils.tabular.limits import MAX_BYTES
-from camac_dra.utils.tabular.rows import read_rows
-from camac_dra.utils.tabular.text import TextFile, head_of, with_line_feeds
+from camac_dra.utils.logger import warn_once
 from camac_dra.utils.upload.local_files import local_copy
 
 _SIMILAR = 0.75  # difflib ratio above which a heading may be a misspelling

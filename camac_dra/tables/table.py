@@ -16,10 +16,10 @@ from camac_dra.tables.columns import Column, Kind, parse_columns
 from camac_dra.tables.io.files import MAX_STRAY_LINES, Cells, read_cells
 from camac_dra.tables.job_steps import find_job_steps
 from camac_dra.tables.slurm import drop_truncated_amounts, is_sacct, memory_of_jobs
+from camac_dra.tables.text.decimals import OTHER
+from camac_dra.tables.text.layout import plain_heading
 from camac_dra.utils import shell
 from camac_dra.utils.errors import TraceError, check_one_of, refuse_doubts
-from camac_dra.utils.tabular.decimals import OTHER
-from camac_dra.utils.tabular.layout import plain_heading
 
 MAX_DROPPED = 2.0  # per cent of the demand that unusable rows may hold by default
 _MAX_UNUSABLE_SHARE = 0.2  # of the rows

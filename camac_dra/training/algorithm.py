@@ -13,7 +13,10 @@ from typing import TYPE_CHECKING, Any, Protocol
 import numpy as np
 import torch
 
-from camac_dra.environment.foreign.training_view import TrainingView
+from camac_dra.cluster.work_time import WAITING_SHARE, waiting_share
+from camac_dra.config.requirements import sampled
+from camac_dra.config.schema import Config
+from camac_dra.environment.third_party.training_view import TrainingView
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.actor import Actor
 from camac_dra.models.devices import copy_to_cpu
@@ -26,11 +29,9 @@ from camac_dra.training.metrics import LAG, Counters
 from camac_dra.training.rollout.interface import LocalRollout, Rollout
 from camac_dra.training.rollout.outage import OutageTimer
 from camac_dra.training.rollout.sampling import EnvironmentFactory, EnvRunner
-from camac_dra.utils.cluster.work_time import WAITING_SHARE, waiting_share
-from camac_dra.utils.config.requirements import sampled
+from camac_dra.utils.entry_points import load_entry_point
 from camac_dra.utils.errors import ConfigurationError, TrainingDivergedError
 from camac_dra.utils.machine import keep_freed_memory
-from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import seconds_left
 
 if TYPE_CHECKING:
@@ -424,10 +425,7 @@ def make_algorithm(
         return ArrayAlgorithm(config, vector_factory(config, team), learner)
     if config.training.learners_sample:
         _warn_of_larger_iterations(config, sampled)
-    # An upward import, exempted in the layers contract: camac_dra.rllib is also used without runs.
-    from camac_dra.rllib.runs import RLlibTraining
-
-    return RLlibTraining(config, team, initial)
+    return load_entry_point("RLlibTraining")(config, team, initial)
 
 
 def _load_into(learner: Learner, initial: InitialAgents | None) -> None:

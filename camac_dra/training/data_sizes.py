@@ -4,11 +4,11 @@ from collections.abc import Collection, Iterator, Mapping
 from contextlib import nullcontext, suppress
 from typing import Any
 
+from camac_dra.config.schema import Config
+from camac_dra.config.schema.scenarios import OPTIONS, TEST_OPTIONS
+from camac_dra.config.validation import plain
 from camac_dra.environment.dynamics_api import dynamics_class, fit_run_to_data, make_room_for_data
-from camac_dra.utils.config.validation import plain
 from camac_dra.utils.errors import ConfigurationError, SizeError
-from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.scenarios import OPTIONS, TEST_OPTIONS
 
 
 def with_data_sizes(

@@ -7,11 +7,15 @@ from functools import partial
 
 import numpy as np
 
+from camac_dra.config.requirements import ResourceEstimate, check_requirements, estimate_training
+from camac_dra.config.schema import Config, EnvironmentConfig
+from camac_dra.config.schema.base import shown
+from camac_dra.config.schema.model import ENTITY_MODELS
 from camac_dra.environment.allocation.constraints import pool_capacities
 from camac_dra.environment.dynamics_api import dynamics_class
-from camac_dra.environment.foreign.mask_sources import check_observed_masks
-from camac_dra.environment.foreign.training_view import TrainingView
 from camac_dra.environment.rewards.reward import load_reward_fn, user_rewards
+from camac_dra.environment.third_party.mask_sources import check_observed_masks
+from camac_dra.environment.third_party.training_view import TrainingView
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.models.factory import has_boards, warn_unused_settings
 from camac_dra.models.team import PolicyMapping
@@ -19,12 +23,8 @@ from camac_dra.training.algorithms.learner import Learner, learner_class_for
 from camac_dra.training.algorithms.ppo import PPO
 from camac_dra.training.algorithms.replay_learner import ReplayLearner
 from camac_dra.training.evaluation.tasks import task_for
-from camac_dra.utils.config.requirements import ResourceEstimate, check_requirements, estimate_training
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema import Config, EnvironmentConfig
-from camac_dra.utils.schema.base import shown
-from camac_dra.utils.schema.model import ENTITY_MODELS
+from camac_dra.utils.logger import warn_once
 
 _DYNAMICS = "environment.dynamics"
 

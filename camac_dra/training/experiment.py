@@ -9,10 +9,15 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+from camac_dra.cluster.ray_session import ray_session
+from camac_dra.config.code_settings import find_code_settings, iter_strings, trust_arguments
+from camac_dra.config.data_files import data_digests
+from camac_dra.config.schema import CHANGEABLE_ON_RESUME, Config
+from camac_dra.config.schema.algorithms import spec_for
 from camac_dra.environment.dynamics_api import fit_run_to_data
-from camac_dra.environment.foreign.processes import spare_processes
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.environment.settings import describe_trace_costs
+from camac_dra.environment.third_party.processes import spare_processes
 from camac_dra.models.checkpoints import (
     FOLDER,
     Checkpoint,
@@ -24,6 +29,9 @@ from camac_dra.models.checkpoints import (
 )
 from camac_dra.models.policy_loading import Trust, changed_overrides, load_policy, saved_config
 from camac_dra.models.team import PolicyMapping
+from camac_dra.reporting.page import PageSection
+from camac_dra.reporting.progress import Display, EventWriter, render_as_text
+from camac_dra.tables.file_handler import FileHandler
 from camac_dra.training.algorithm import TrainingAlgorithm, count_extra_processes, make_algorithm
 from camac_dra.training.algorithms.learner import total_env_steps
 from camac_dra.training.environments import check_training_setup
@@ -59,18 +67,11 @@ from camac_dra.training.resume_command import with_setting
 from camac_dra.training.training_loop import Status, TrainingLoop, spread_over
 from camac_dra.training.worker_check import check_workers
 from camac_dra.utils import shell
-from camac_dra.utils.cluster.ray_session import ray_session
-from camac_dra.utils.config.code_settings import find_code_settings, iter_strings, trust_arguments
-from camac_dra.utils.data_files import data_digests
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, counted
-from camac_dra.utils.file_handler import FileHandler, StrPath, atomic_write_text
+from camac_dra.utils.files import StrPath, atomic_write_text
 from camac_dra.utils.imports import with_code_paths
 from camac_dra.utils.job_paths import persistent_output_path
 from camac_dra.utils.machine import available_cores, provenance
-from camac_dra.utils.reporting.page import PageSection
-from camac_dra.utils.reporting.progress import Display, EventWriter, render_as_text
-from camac_dra.utils.schema import CHANGEABLE_ON_RESUME, Config
-from camac_dra.utils.schema.algorithms import spec_for
 
 # The settings that select the evaluation episodes, and the matching options of the ``evaluate`` command.
 _EVALUATE_OPTIONS = {"training.evaluation_episodes": "--episodes", "training.evaluation_seed": "--seed"}
@@ -152,8 +153,8 @@ class Experiment(AbstractContextManager["Experiment"]):
                 )
             )
             if options.address is not None:
+                from camac_dra.cluster.nodes import wait_for_training_resources  # these two load Ray
                 from camac_dra.training.remote_algorithm import RemoteAlgorithm
-                from camac_dra.utils.cluster.nodes import wait_for_training_resources  # these two load Ray
 
                 wait_for_training_resources(training)
             count, kind = training.num_samplers, training.sampler_kind

@@ -8,6 +8,9 @@ from contextlib import contextmanager
 import torch
 from gymnasium import spaces
 
+from camac_dra.config.schema import CHANGEABLE_ON_RESUME, Config, ModelConfig
+from camac_dra.config.schema.base import shown
+from camac_dra.config.validation import plain
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.actor import Actor
 from camac_dra.models.checkpoints import (
@@ -22,10 +25,8 @@ from camac_dra.models.policy_loading import make_actors, saved_config
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.persistence.run_directory import find_run_directory, read_sessions
 from camac_dra.training.starting_weights import has_starting_weights
-from camac_dra.utils.config.validation import plain, warn_once
 from camac_dra.utils.errors import CheckpointError
-from camac_dra.utils.schema import CHANGEABLE_ON_RESUME, Config, ModelConfig
-from camac_dra.utils.schema.base import shown
+from camac_dra.utils.logger import warn_once
 
 Weights = dict[str, torch.Tensor]
 

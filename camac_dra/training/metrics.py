@@ -10,9 +10,9 @@ from typing import Any
 import numpy as np
 
 from camac_dra.migrations.stored_state import complete_metrics
+from camac_dra.reporting.reports import MetricsExporter, flatten_metrics
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
-from camac_dra.utils.file_handler import StrPath
-from camac_dra.utils.reporting.reports import MetricsExporter, flatten_metrics
+from camac_dra.utils.files import StrPath
 
 _log = logging.getLogger(__name__)
 RECENT_EPISODES = 100  # number of episodes averaged in training.success_rate

@@ -6,12 +6,12 @@ from typing import Any
 
 import numpy as np
 
+from camac_dra.config.schema.algorithms import BIDDING_SPECS
 from camac_dra.environment.agreement import Agreement
 from camac_dra.environment.dynamics_api import day_length
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.training.online.learner import AgentLearner, OnlineSettings
-from camac_dra.utils.schema.algorithms import BIDDING_SPECS
 
 
 def learns_online(policy: object) -> bool:

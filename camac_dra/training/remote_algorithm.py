@@ -9,18 +9,18 @@ import numpy as np
 import ray
 from ray.exceptions import RayError, RayTaskError
 
+from camac_dra.cluster.actor_watch import ActorWatch
+from camac_dra.cluster.nodes import WAIT_SECONDS
+from camac_dra.cluster.ray_session import in_short, quiet_ray
+from camac_dra.config.schema import Config
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithm import TrainingAlgorithm, make_algorithm
 from camac_dra.training.global_generators import seed_global_generators
 from camac_dra.training.initial_agents import InitialAgents
 from camac_dra.training.metrics import Counters
 from camac_dra.training.worker_start import constructor_failure, remote_failure
-from camac_dra.utils.cluster.actor_watch import ActorWatch
-from camac_dra.utils.cluster.nodes import WAIT_SECONDS
-from camac_dra.utils.cluster.ray_session import in_short, quiet_ray
 from camac_dra.utils.errors import ClusterError, ConfigurationError, FactoryError, WorkerStartError
 from camac_dra.utils.logger import LogCollector, emit_records
-from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import seconds_left, time_limit
 
 CALL_SECONDS = 3600.0  # for one iteration; Ray reports a lost node much sooner

@@ -7,6 +7,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from camac_dra.config.config_loader import as_yaml
+from camac_dra.config.data_files import input_digests
+from camac_dra.config.schema import Config
 from camac_dra.models.checkpoints import (
     MANIFEST,
     METRICS,
@@ -19,11 +22,8 @@ from camac_dra.models.checkpoints import (
 from camac_dra.models.policy_loading import joint_policy
 from camac_dra.training.evaluation.comparison import validate
 from camac_dra.training.evaluation.third_party.competition import Champion
-from camac_dra.utils.config.config_loader import as_yaml
-from camac_dra.utils.data_files import input_digests
 from camac_dra.utils.errors import CheckpointError
-from camac_dra.utils.file_handler import atomic_write_bytes, json_bytes
-from camac_dra.utils.schema import Config
+from camac_dra.utils.files import atomic_write_bytes, json_bytes
 
 
 def rescore_checkpoints(folder: Path, rescored: Callable[[dict[str, Any]], dict[str, Any]]) -> None:

@@ -3,9 +3,9 @@
 import re
 from collections.abc import Sequence
 
-from camac_dra.utils.cluster.ray_settings import job_address
-from camac_dra.utils.command_line import module_command
-from camac_dra.utils.schema import TrainingConfig
+from camac_dra.cluster.ray_settings import job_address
+from camac_dra.config.command_line import module_command
+from camac_dra.config.schema import TrainingConfig
 
 _CLUSTER_OPTION = re.compile(
     r" --(training\.)?(address|num_workers|min_workers|num_learners|num_gpus)[ =]\S+"

@@ -10,6 +10,12 @@ from typing import Any
 import numpy as np
 import torch
 
+from camac_dra.cluster.ray_session import quiet_ray, ray_session
+from camac_dra.config.config_loader import as_yaml, describe_unsaved_code, unimportable_functions
+from camac_dra.config.requirements import check_requirements, estimate_episode, estimate_training, sampled
+from camac_dra.config.schema import Config
+from camac_dra.config.schema.model import MOST_LIKELY
+from camac_dra.config.validation import plain
 from camac_dra.coordination.agreement import make_agreement
 from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.environment.adapters.sequential import SequentialEnvironment
@@ -20,6 +26,7 @@ from camac_dra.models.devices import device_of, move_to
 from camac_dra.models.dqn_agent import DQNAgent
 from camac_dra.models.policy_network import PolicyNetwork
 from camac_dra.models.team import SHARED, PolicyMapping
+from camac_dra.reporting.progress import Display
 from camac_dra.training.algorithm import ArrayAlgorithm
 from camac_dra.training.algorithms.learner import learner_class
 from camac_dra.training.custom.environment import SequentialAlgorithm, evaluate_sequentially, held_out_data
@@ -43,21 +50,10 @@ from camac_dra.training.evaluation.episodes import evaluate, selection_seed, val
 from camac_dra.training.metrics import LEARNER_METRICS, RECENT_EPISODES, MetricsTracker, Row, team_reward
 from camac_dra.training.training_loop import Status, TrainingLoop
 from camac_dra.training.worker_check import check_workers
-from camac_dra.utils.cluster.ray_session import quiet_ray, ray_session
-from camac_dra.utils.config.config_loader import as_yaml, describe_unsaved_code, unimportable_functions
-from camac_dra.utils.config.requirements import (
-    check_requirements,
-    estimate_episode,
-    estimate_training,
-    sampled,
-)
-from camac_dra.utils.config.validation import plain, warn_once
 from camac_dra.utils.customisation import overridden_methods, same_objects
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelError, check_integer
-from camac_dra.utils.file_handler import StrPath
-from camac_dra.utils.reporting.progress import Display
-from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.model import MOST_LIKELY
+from camac_dra.utils.files import StrPath
+from camac_dra.utils.logger import warn_once
 
 Series = dict[str, list[float]]  # one number per episode, by metric name
 

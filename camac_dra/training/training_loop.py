@@ -9,11 +9,18 @@ from enum import Enum
 from functools import cached_property
 from typing import Any
 
-from camac_dra.environment.foreign.conflicts import GAVE_WAY
-from camac_dra.environment.foreign.training_view import MASKED
+from camac_dra.cluster.work_time import WAITING_SHARE
+from camac_dra.config.code_settings import trust_arguments
+from camac_dra.config.config_loader import as_yaml
+from camac_dra.config.data_files import input_digests
+from camac_dra.config.schema import Config
+from camac_dra.config.schema.model import MOST_LIKELY
+from camac_dra.environment.third_party.conflicts import GAVE_WAY
+from camac_dra.environment.third_party.training_view import MASKED
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.checkpoints import Checkpoint
 from camac_dra.models.policy_loading import load_policy
+from camac_dra.reporting.progress import Display, EventWriter, StopRequest
 from camac_dra.training.algorithm import TrainingAlgorithm, count_workers
 from camac_dra.training.algorithms.learner import total_env_steps
 from camac_dra.training.evaluation.comparison import validate
@@ -43,11 +50,6 @@ from camac_dra.training.metrics import (
 from camac_dra.training.persistence.run_directory import RunDirectory
 from camac_dra.training.rescoring import rescore_checkpoints
 from camac_dra.training.resume_command import resume_command, without_cluster
-from camac_dra.utils.cluster.work_time import WAITING_SHARE
-from camac_dra.utils.config.code_settings import trust_arguments
-from camac_dra.utils.config.config_loader import as_yaml
-from camac_dra.utils.config.validation import warn_once
-from camac_dra.utils.data_files import input_digests
 from camac_dra.utils.errors import (
     ClusterError,
     ConfigurationError,
@@ -58,9 +60,7 @@ from camac_dra.utils.errors import (
     WorkerStartError,
     counted,
 )
-from camac_dra.utils.reporting.progress import Display, EventWriter, StopRequest
-from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.model import MOST_LIKELY
+from camac_dra.utils.logger import warn_once
 from camac_dra.utils.time_limit import TimeLimit, duration, time_limit
 
 IDLE_SECONDS = 1.0  # between attempts while every env runner is down

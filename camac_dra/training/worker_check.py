@@ -18,16 +18,16 @@ from typing import Any
 import cloudpickle
 import numpy as np
 
-from camac_dra.environment.foreign.instance import preserved_shared_generators
-from camac_dra.environment.foreign.processes import START_SECONDS, spare_processes
+from camac_dra.cluster.ray_internals import actor_id, job_actors
+from camac_dra.cluster.ray_session import in_short
+from camac_dra.config.schema import Config
+from camac_dra.environment.third_party.instance import preserved_shared_generators
+from camac_dra.environment.third_party.processes import START_SECONDS, spare_processes
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.workers.spreading import is_spread
 from camac_dra.training.global_generators import preserved_global_generators, seed_global_generators
 from camac_dra.utils.child_process import ChildProcess
-from camac_dra.utils.cluster.ray_internals import actor_id, job_actors
-from camac_dra.utils.cluster.ray_session import in_short
 from camac_dra.utils.errors import CamacError, ConfigurationError, WorkerStartError
-from camac_dra.utils.schema import Config
 from camac_dra.utils.upload.local_files import missing_files
 
 MAX_STEPS = 200
@@ -87,7 +87,7 @@ def _are_on_this_node(workers: Sequence[Any]) -> bool:
 def _one_per_node(workers: Sequence[Any]) -> dict[str, Any]:
     import ray
 
-    from camac_dra.utils.cluster.nodes import node_name
+    from camac_dra.cluster.nodes import node_name
 
     node_ids = {actor.id: actor.node_id for actor in job_actors()}
     by_id = {node_ids[actor_id(worker)]: worker for worker in workers}

@@ -9,7 +9,7 @@ import traceback
 import ray
 from ray.exceptions import ObjectLostError, RayActorError, RayTaskError
 
-from camac_dra.utils.cluster.nodes import node_name
+from camac_dra.cluster.nodes import node_name
 from camac_dra.utils.errors import BusError, WorkerStartError
 
 _LOSSES = (RayActorError, ObjectLostError, BusError)  # of other processes, which a constructor may call

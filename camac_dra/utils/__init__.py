@@ -1,19 +1,17 @@
-"""Configuration, files, logging and statistics. This layer imports only `camac_dra.migrations`."""
+"""Errors, files, signals and the other helpers that every layer uses.
 
-from camac_dra.utils.config.config_loader import ConfigLoader, EnvironmentValidator
-from camac_dra.utils.errors import CamacError, ConfigurationError
-from camac_dra.utils.file_handler import DataLoader, FileHandler
-from camac_dra.utils.logger import Logger
-from camac_dra.utils.reporting.reports import MetricsExporter, Visualizer
+The public names load on first use, since some belong to higher layers.
+"""
 
-__all__ = [
-    "CamacError",
-    "ConfigLoader",
-    "ConfigurationError",
-    "DataLoader",
-    "EnvironmentValidator",
-    "FileHandler",
-    "Logger",
-    "MetricsExporter",
-    "Visualizer",
-]
+import lazy_loader
+
+__getattr__, __dir__, __all__ = lazy_loader.attach(
+    "camac_dra",
+    submod_attrs={
+        "config.config_loader": ["ConfigLoader", "EnvironmentValidator"],
+        "reporting.reports": ["MetricsExporter", "Visualizer"],
+        "tables.file_handler": ["DataLoader", "FileHandler"],
+        "utils.errors": ["CamacError", "ConfigurationError"],
+        "utils.logger": ["Logger"],
+    },
+)

@@ -5,8 +5,8 @@ from annotationlib import Format
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.logger import warn_once
 
 
 def overridden_methods(instance: Any, base: type, names: Iterable[str]) -> list[str]:

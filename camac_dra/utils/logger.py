@@ -1,14 +1,21 @@
-"""A logger that writes timestamped messages to standard error and, optionally, to a file."""
+"""Warnings that appear once, a logger for standard error and files, and log records of other processes."""
 
 import logging
 import queue
 from collections.abc import Iterable
+from functools import cache
 from logging.handlers import QueueHandler
 from pathlib import Path
 
 from camac_dra.utils.errors import ConfigurationError, OutputError
 
 FORMAT = "%(asctime)s %(levelname)-7s %(name)s: %(message)s"
+
+
+@cache
+def warn_once(message: str) -> None:
+    """Log a warning once per process."""
+    logging.getLogger(__name__).warning(message)
 
 
 class Logger:

@@ -13,6 +13,10 @@ from typing import Any
 from _training_runs import positive
 from rich.console import Console
 
+from camac_dra.cluster.ray_session import quiet_ray
+from camac_dra.config.command_line import parse_arguments
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.training.evaluation.allocation.allocation_result import Comparison, format_result
@@ -20,10 +24,6 @@ from camac_dra.training.evaluation.comparison import evaluate_against_baselines
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.verdict import UNTRAINED
 from camac_dra.training.experiment import Experiment
-from camac_dra.utils.cluster.ray_session import quiet_ray
-from camac_dra.utils.command_line import parse_arguments
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.schema import Config
 
 CONFIGS = Path(__file__).resolve().parents[2] / "rllib_configs"
 QUICK_MINUTES = 0.2

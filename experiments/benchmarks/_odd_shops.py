@@ -5,7 +5,7 @@ from pathlib import Path
 
 import numpy as np
 
-from camac_dra.utils.file_handler import atomic_write_text
+from camac_dra.utils.files import atomic_write_text
 
 
 @dataclass(frozen=True)

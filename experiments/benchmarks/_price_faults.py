@@ -6,6 +6,8 @@ from pathlib import Path
 
 import numpy as np
 
+from camac_dra.cluster.ray_session import ray_session
+from camac_dra.config.schema import Config
 from camac_dra.coordination.plant import Effect, SimulatedPlant
 from camac_dra.deployment.learning.store import LearningStore
 from camac_dra.deployment.runtime.deployment import Deployment, Options
@@ -16,8 +18,6 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.online_learning import LearningPolicy, make_online_settings
-from camac_dra.utils.cluster.ray_session import ray_session
-from camac_dra.utils.schema import Config
 
 _FAULT_INTERVAL = 101  # steps; a prime, so that faults hit every hour of the day
 

@@ -10,10 +10,10 @@ import pandas as pd
 from filelock import FileLock
 
 from camac_dra.apps.carbon.gpu_carbon import demand_by_day, hourly_carbon
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.training_loop import Status
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.schema import Config
 
 DAY = 24
 WEEK = 7 * DAY

@@ -17,7 +17,7 @@ from typing import Any
 import psutil
 import torch
 
-from camac_dra.utils.file_handler import atomic_write_text
+from camac_dra.utils.files import atomic_write_text
 
 Result = dict[str, Any]
 QUICK = {"training.num_episodes": 16, "training.total_envs": 16, "training.evaluation_episodes": 2}

@@ -8,8 +8,8 @@ import numpy as np
 import torch
 from ray.rllib.algorithms.ppo import PPOConfig
 
-from camac_dra.utils.config.config_loader import import_callable
-from camac_dra.utils.schema import Config
+from camac_dra.config.config_loader import import_callable
+from camac_dra.config.schema import Config
 
 
 def train_stock_ppo(config: Config) -> tuple[list[Callable[..., Any]], int]:

@@ -4,10 +4,10 @@ import argparse
 from collections.abc import Callable
 from typing import Any
 
+from camac_dra.config.schema import Config
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.experiment import Experiment
-from camac_dra.utils.schema import Config
 
 
 def train(config: Config) -> tuple[JointPolicy, dict[str, Any]]:

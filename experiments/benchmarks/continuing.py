@@ -20,14 +20,14 @@ from typing import Any
 
 from _intervals import with_interval
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.models.acting import JointPolicy
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.evaluation.episodes import evaluate, reference_points, summarise
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.experiment import Experiment
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.schema import Config
 
 GOAL = 0.7  # share of the optimum
 TARGET_RATIO = 0.5

@@ -27,6 +27,10 @@ import ray
 from _cpu_time import cpu_seconds
 from _memory import MIB, private_mib
 
+from camac_dra.cluster.ray_settings import start_ray
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
+from camac_dra.config.validation import validated
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.plant import SimulatedPlant
 from camac_dra.deployment.runtime.allocation_host import AgentHost
@@ -36,10 +40,6 @@ from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.deployment.runtime.fleet import Fleet
 from camac_dra.deployment.runtime.host import HostSpec
 from camac_dra.deployment.runtime.telemetry import Summary
-from camac_dra.utils.cluster.ray_settings import start_ray
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.config.validation import validated
-from camac_dra.utils.schema import Config
 
 PACE = 0.1  # seconds from one decision to the next under chaos
 PROTOCOLS = ("centralized", "distributed_consensus", "gossip")

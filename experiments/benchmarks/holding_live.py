@@ -19,9 +19,9 @@ from camac_dra.apps.holding.deployment.history import History
 from camac_dra.apps.holding.policy import WAIT_COST
 from camac_dra.apps.holding.prices import HISTORY, HourlyPrices
 from camac_dra.apps.holding.schedulers.scheduler import Job, JobState, Listing
+from camac_dra.cluster.ray_session import ray_session
+from camac_dra.config.command_line import run_command
 from camac_dra.tables.cells.timestamps import HOUR
-from camac_dra.utils.cluster.ray_session import ray_session
-from camac_dra.utils.command_line import run_command
 
 TEAMS = 200
 TARGET_SECONDS = 5.0

@@ -31,14 +31,14 @@ from _resumable import Result, Resumable, argument_parser, cost, main, run_comma
 from _schedule_checker import checked_makespans, read_rows
 from scipy import stats
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.tables.strict_csv import resolve_path
 from camac_dra.training.evaluation.allocation.schedules import gantt_chart, write_schedules
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.starting_weights import with_starting_weights
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.file_handler import atomic_write_text
+from camac_dra.utils.files import atomic_write_text
 
 TAILLARD = Path(resolve_path("builtin:job_shop/taillard.csv.gz"))
 BEST_KNOWN = {row["instance"]: float(row["best_known"]) for row in read_rows(TAILLARD) if row["best_known"]}

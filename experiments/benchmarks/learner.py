@@ -25,9 +25,9 @@ import torch
 from torch.profiler import ProfilerActivity, profile
 from torch.utils._python_dispatch import TorchDispatchMode
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.training.algorithm import build_algorithm
 from camac_dra.training.environments import vector_factory
-from camac_dra.utils.config.config_loader import build_config
 
 TARGET = 2.0  # for the default configuration
 ROUNDS = 10

@@ -27,12 +27,12 @@ import torch
 from _intervals import with_interval
 from scaling import PAIR_TIMEOUT, THOUSAND_AGENTS, TimedTraining
 
+from camac_dra.cluster.ray_session import quiet_ray, ray_session
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 from camac_dra.environment.dynamics_api import fit_run_to_data
 from camac_dra.rllib.failures import on_learners
 from camac_dra.rllib.runs import RLlibTraining
-from camac_dra.utils.cluster.ray_session import quiet_ray, ray_session
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.schema import Config
 
 ROOT = Path(__file__).resolve().parents[2]
 SEEDS = 3

@@ -35,14 +35,14 @@ import numpy as np
 from _training_runs import positive, train
 from rich.console import Console
 
+from camac_dra.cluster.ray_session import quiet_ray
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.heuristics import HEURISTICS, RequestPolicy
+from camac_dra.reporting.statistics import stratified_bootstrap_interval
 from camac_dra.training.evaluation.comparison import Comparison, compare
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.utils.cluster.ray_session import quiet_ray
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.reporting.statistics import stratified_bootstrap_interval
-from camac_dra.utils.schema import Config
 
 QUICK_MINUTES = 0.25
 

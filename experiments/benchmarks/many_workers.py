@@ -33,7 +33,7 @@ from _intervals import with_interval
 from _sleeping import EPISODE_STEPS
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
-from camac_dra.utils.cluster.work_time import WAITING_SHARE
+from camac_dra.cluster.work_time import WAITING_SHARE
 
 WINDOW_SECONDS = 2.0
 WATCH_SECONDS = 2.0

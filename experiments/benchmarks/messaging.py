@@ -34,8 +34,8 @@ import numpy as np
 import ray
 from _messaging_rivals import BATCH, MESSAGE, run_threads
 
+from camac_dra.cluster.ray_settings import start_ray
 from camac_dra.coordination import MessageBus
-from camac_dra.utils.cluster.ray_settings import start_ray
 
 PAIRS = 4
 JOURNAL_SENDERS = 8

@@ -26,19 +26,19 @@ from _intervals import with_interval
 from _memory import MIB, private_mib
 from _resumable import Result, Resumable, argument_parser, main, run_command, target
 
+from camac_dra.cluster.ray_session import ray_session
+from camac_dra.config.config_loader import build_config
 from camac_dra.deployment.runtime.loop import Options
 from camac_dra.deployment.runtime.third_party.deployment import ThirdPartyDeployment
 from camac_dra.deployment.runtime.third_party.plant import ThirdPartyPlant
-from camac_dra.environment.foreign import ForeignFactory
-from camac_dra.environment.foreign.conflicts import Arbiter
+from camac_dra.environment.third_party import ThirdPartyFactory
+from camac_dra.environment.third_party.conflicts import Arbiter
 from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.training.algorithm import make_algorithm
-from camac_dra.training.evaluation.third_party.foreign import load_baselines, run_baseline, run_policy
+from camac_dra.training.evaluation.third_party.comparison import load_baselines, run_baseline, run_policy
 from camac_dra.training.evaluation.verdict import margin_of_error
 from camac_dra.training.evaluation.without_messages import WithoutMessages
 from camac_dra.training.starting_weights import with_starting_weights
-from camac_dra.utils.cluster.ray_session import ray_session
-from camac_dra.utils.config.config_loader import build_config
 
 ROOT = Path(__file__).resolve().parents[2]
 JUNCTION = ROOT / "examples" / "junction.yaml"
@@ -114,7 +114,9 @@ class Benchmark(Resumable):
             policy: Any = load_policy_for(self.run(label, seed)[0], problem, trust=True)
             variants = {"untrained": with_starting_weights, "no_messages": WithoutMessages.of}
             policy = variants[variant](policy) if variant else policy
-            played = run_policy(policy, ForeignFactory.of(problem), self.episodes, TEST_SEED, isolated=False)
+            played = run_policy(
+                policy, ThirdPartyFactory.of(problem), self.episodes, TEST_SEED, isolated=False
+            )
             return {key: values.tolist() for key, values in played.metrics.items()}
 
         return self.stored("_".join([f"test_{label}_{seed}", *filter(None, [variant]), *changes]), measure)
@@ -133,7 +135,7 @@ class Benchmark(Resumable):
         ((name, rule),) = load_baselines(problem).items()
 
         def measure() -> Result:
-            return run_baseline(name, rule, ForeignFactory.of(problem), self.episodes, TEST_SEED).means()
+            return run_baseline(name, rule, ThirdPartyFactory.of(problem), self.episodes, TEST_SEED).means()
 
         means = self.stored(f"test_{name}", measure)
         return f"{name}: " + ", ".join(f"{key} {means[f'info/{key}']:.3f}" for key in problem.metrics)
@@ -219,7 +221,7 @@ class Benchmark(Resumable):
         config = build_config(JUNCTION)
         problem, count = config.environment, 1 if self.quick else 20
         policy = load_policy_for(self.run("lossy", self.seeds[0])[0], problem, trust=True)
-        expected = run_policy(policy, ForeignFactory.of(problem), count, TEST_SEED).reward
+        expected = run_policy(policy, ThirdPartyFactory.of(problem), count, TEST_SEED).reward
         with (
             ray_session(2),
             closing(ThirdPartyPlant(problem, None, TEST_SEED, 60.0)) as plant,
@@ -260,7 +262,7 @@ class Benchmark(Resumable):
             )
 
     def _timed(self, package: Path, trainer: str) -> Result:
-        near = ForeignFactory.of(build_config(RADIO).environment).make().near
+        near = ThirdPartyFactory.of(build_config(RADIO).environment).make().near
         name = f"speed_{trainer}_{time.time_ns()}"
         edges = [{"agents": pair} for pair in np.argwhere(np.triu(near)).tolist()]
         settings = UNTUNED | {
@@ -306,7 +308,7 @@ def _settling_cost(resolver: str, size: int) -> Result:
     section = {"factory": CROWD, "factory_options": {"size": size}, "max_episode_length": 100}
     section |= {"claims": "experiments.simulators.crowd.claims", "yield_action": 0}
     problem = build_config({"environment": section | {"mechanism": SCALED_RESOLVERS[resolver]}}).environment
-    env: Any = ForeignFactory.of(problem)(1, 0)
+    env: Any = ThirdPartyFactory.of(problem)(1, 0)
     env.reset()
     arbiter = Arbiter(env.claims, env.envs[0], env.spaces)
     arbiter.begin()

@@ -15,13 +15,13 @@ from _memory import MIB, private_mib
 from _price_problems import DAY, carbon_job, train
 
 from camac_dra.apps.carbon.gpu_carbon import demand_by_day, hourly_carbon
+from camac_dra.cluster.ray_settings import start_ray
+from camac_dra.config.schema import EnvironmentConfig
 from camac_dra.coordination.plant import MeasuredPlant, Measurement
 from camac_dra.deployment.learning.store import LearningStore
 from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.online_learning import make_online_settings
-from camac_dra.utils.cluster.ray_settings import start_ray
-from camac_dra.utils.schema import EnvironmentConfig
 
 
 class EndlessPlant(MeasuredPlant):

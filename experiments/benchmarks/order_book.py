@@ -39,6 +39,8 @@ from _schedule_checker import checked_metrics, read_rows
 from scipy import stats
 
 from camac_dra.cli.data import with_data
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.environment.scenarios.job_shop.order_book.dynamics import OrderBook
 from camac_dra.models.heuristics import make_heuristic
@@ -46,8 +48,6 @@ from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.evaluation.allocation.schedules import gantt_chart, write_schedules
 from camac_dra.training.evaluation.episodes import evaluate_held_out
 from camac_dra.training.starting_weights import with_starting_weights
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.schema import Config
 
 SHIPPED = "builtin:order_book"
 RULES = ("edd", "atcs", "expert")

@@ -26,13 +26,13 @@ from _memory import MIB
 from _training_runs import positive
 
 import camac_dra
+from camac_dra.config.config_loader import build_config
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.algorithms.learner import learner_class_for
 from camac_dra.training.environments import check_training_setup, estimate_run
 from camac_dra.training.evaluation.episodes import evaluate, reference_points
 from camac_dra.training.evaluation.tasks.baselines import select_heuristics
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import OutOfTimeError
 from camac_dra.utils.time_limit import time_limit
 

@@ -36,7 +36,7 @@ from camac_dra.apps.planning.learning import TRAINING_FRACTION
 from camac_dra.apps.planning.queues import Work, simulate_queues
 from camac_dra.apps.planning.rules import POOL, SHARING_RULES
 from camac_dra.apps.planning.simulators import PausableWork, round_up_capacity, service_level
-from camac_dra.utils.command_line import run_command
+from camac_dra.config.command_line import run_command
 
 CAPACITIES = np.array([0.9, 1.0, 1.1, 1.2, 1.4, 1.7])  # multiples of the mean demand
 THIRDS = 3

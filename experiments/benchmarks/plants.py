@@ -33,11 +33,11 @@ import numpy as np
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from camac_dra.deployment.plants import KubernetesPlant
+from camac_dra.apps.plants import KubernetesPlant
+from tests.apps.plants.cgroup_day import cgroup_day, cgroup_root
+from tests.apps.plants.kubernetes_day import POD, kubernetes_day
+from tests.apps.plants.kubernetes_teams import ACCOUNT, Team, account_token, cores_of, kubeconfig
 from tests.coordination.small_plants import problem
-from tests.deployment.cgroup_day import cgroup_day, cgroup_root
-from tests.deployment.kubernetes_day import POD, kubernetes_day
-from tests.deployment.kubernetes_teams import ACCOUNT, Team, account_token, cores_of, kubeconfig
 from tests.real_kubernetes import ControlPlane, control_plane, eventually, why_unavailable
 
 DAYS = ("days", "miscounts", "eviction")

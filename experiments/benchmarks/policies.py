@@ -17,11 +17,11 @@ from pathlib import Path
 
 import numpy as np
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.training.algorithm import TrainingAlgorithm, make_algorithm
 from camac_dra.training.algorithms.learner import total_env_steps
 from camac_dra.training.algorithms.ppo import PPO
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.utils.config.config_loader import build_config
 
 TARGET = 1.3
 AGENTS = 100

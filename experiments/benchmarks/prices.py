@@ -47,6 +47,7 @@ from _price_problems import SHIPPED, UNSEEN_ZONES, ZONES, Demand, Problem, carbo
 from _price_results import AGENTS, PLANNER, RULES, print_results
 from _training_runs import positive
 
+from camac_dra.config.schema import Config, ModelConfig
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.evaluation.allocation.savings import Savings
@@ -56,9 +57,8 @@ from camac_dra.training.evaluation.tasks.baseline_results import plan_baselines
 from camac_dra.training.evaluation.tasks.priced import at_once_rule
 from camac_dra.training.online_learning import LearningPolicy
 from camac_dra.training.starting_weights import with_starting_weights
-from camac_dra.utils.file_handler import atomic_write_text
+from camac_dra.utils.files import atomic_write_text
 from camac_dra.utils.machine import keep_freed_memory
-from camac_dra.utils.schema import Config, ModelConfig
 from camac_dra.utils.time_limit import time_limit
 
 SLACK_AGENTS = {

@@ -27,12 +27,12 @@ from _training_runs import positive, train
 from ray.rllib.algorithms.algorithm import Algorithm
 from ray.rllib.algorithms.ppo import PPOConfig
 
+from camac_dra.cluster.ray_session import quiet_ray, ray_session
+from camac_dra.config.config_loader import build_config
 from camac_dra.rllib import PPOArrays, RLlibEnvironment, network_spec, policies
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.evaluation.comparison import compare
 from camac_dra.training.evaluation.episodes import reference_points
-from camac_dra.utils.cluster.ray_session import quiet_ray, ray_session
-from camac_dra.utils.config.config_loader import build_config
 
 AGENTS = (10, 100)
 NUM_ENVS = {10: {"own": 32, "arrays": 32, "stock": 8}, 100: {"own": 4, "arrays": 4, "stock": 1}}

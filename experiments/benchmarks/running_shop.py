@@ -18,12 +18,12 @@ from typing import Any
 import pandas as pd
 
 from camac_dra.apps.shop.running_shop import ShopRequest, deploy_shop
+from camac_dra.cluster.ray_session import ray_session
+from camac_dra.config.command_line import run_command
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment.dynamics_api import fit_to_data
 from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.utils.cluster.ray_session import ray_session
-from camac_dra.utils.command_line import run_command
-from camac_dra.utils.config.config_loader import build_config
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 from examples.simpy_shop import SimPyShop, make_server, random_orders

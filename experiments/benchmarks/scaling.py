@@ -25,12 +25,12 @@ import numpy as np
 import ray
 from _intervals import with_interval
 
+from camac_dra.cluster.ray_session import quiet_ray, ray_session
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.algorithms.learner import total_env_steps
 from camac_dra.training.evaluation.comparison import validate
-from camac_dra.utils.cluster.ray_session import quiet_ray, ray_session
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.schema import Config
 
 TARGET = 1.5
 SEEDS = 3

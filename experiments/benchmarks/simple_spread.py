@@ -46,11 +46,11 @@ import torch
 from _training_runs import positive
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
-from camac_dra.environment.foreign import ForeignFactory
+from camac_dra.config.config_loader import as_yaml, build_config
+from camac_dra.environment.third_party import ThirdPartyFactory
 from camac_dra.training.algorithm import make_algorithm
-from camac_dra.training.evaluation.third_party.foreign import RandomPolicy, run_policy
-from camac_dra.utils.config.config_loader import as_yaml, build_config
-from camac_dra.utils.file_handler import atomic_write_bytes, json_bytes
+from camac_dra.training.evaluation.third_party.comparison import RandomPolicy, run_policy
+from camac_dra.utils.files import atomic_write_bytes, json_bytes
 
 ROOT = Path(__file__).resolve().parents[2]
 sys.path.append(str(ROOT))  # for experiments.batched_spread
@@ -67,10 +67,10 @@ WINDOW = 5  # iterations over which a curve is averaged
 
 def differences_from_mpe2(episodes: int) -> dict[str, float]:
     """Return the largest differences in a step of random play, with VMAS put into mpe2's state before it."""
-    batch = ForeignFactory.of(build_config("vmas_simple_spread", SAME_TASK).environment).make(
+    batch = ThirdPartyFactory.of(build_config("vmas_simple_spread", SAME_TASK).environment).make(
         num_envs=episodes
     )
-    factory = ForeignFactory.of(build_config("simple_spread").environment)
+    factory = ThirdPartyFactory.of(build_config("simple_spread").environment)
     originals = [factory.make() for _ in range(episodes)]
     for seed, env in enumerate(originals):
         env.reset(seed=seed)
@@ -143,7 +143,7 @@ def training_curve(settings: dict[str, Any]) -> dict[str, list[float]]:
 
 def print_curves(curves: list[dict[str, list[float]]], rival_return: float) -> None:
     """Print each seed's throughput, final return and time to the goal."""
-    factory = ForeignFactory.of(build_config("vmas_simple_spread", SAME_TASK).environment)
+    factory = ThirdPartyFactory.of(build_config("vmas_simple_spread", SAME_TASK).environment)
     random_return = run_policy(RandomPolicy(), factory, 4096, 0).per_agent.mean()
     finals = [np.mean(curve["returns"][-WINDOW:]) for curve in curves]
     goal = random_return + GOAL * (max(float(np.mean(finals)), rival_return) - random_return)

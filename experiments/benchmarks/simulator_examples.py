@@ -53,15 +53,15 @@ from _training_runs import positive, train
 from scipy import stats
 from third_party import HEADINGS, HERE, Result, Task, table_row
 
-from camac_dra.environment.foreign import ForeignFactory
+from camac_dra.cluster.ray_session import ray_session
+from camac_dra.config.config_loader import as_yaml, build_config
+from camac_dra.config.schema import Config
 from camac_dra.environment.score_metric import ScoreMetric
-from camac_dra.training.evaluation.third_party.foreign import load_baselines, run_baseline, run_policy
+from camac_dra.environment.third_party import ThirdPartyFactory
+from camac_dra.training.evaluation.third_party.comparison import load_baselines, run_baseline, run_policy
 from camac_dra.training.evaluation.third_party.random_play import RandomPolicy
 from camac_dra.training.starting_weights import with_starting_weights
-from camac_dra.utils.cluster.ray_session import ray_session
-from camac_dra.utils.config.config_loader import as_yaml, build_config
-from camac_dra.utils.file_handler import atomic_write_bytes, json_bytes
-from camac_dra.utils.schema import Config
+from camac_dra.utils.files import atomic_write_bytes, json_bytes
 
 EXAMPLES_FOLDER = HERE.parent / "simulators"
 QUICK = {
@@ -100,7 +100,9 @@ def cpu_seconds() -> float:
 
 def scores_of(run: Callable[..., Any], *subject: Any, config: Config, episodes: int) -> list[float]:
     """Return the deciding metric of each test episode. ``run`` is `run_policy` or `run_baseline`."""
-    returns = run(*subject, ForeignFactory.of(config.environment), episodes, config.training.evaluation_seed)
+    returns = run(
+        *subject, ThirdPartyFactory.of(config.environment), episodes, config.training.evaluation_seed
+    )
     return returns.metrics[config.environment.score_metric].tolist()
 
 

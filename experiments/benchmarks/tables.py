@@ -17,7 +17,7 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 
-from camac_dra.tables import read_demand
+from camac_dra.apps.planning.demand.reading import read_demand
 
 MEGABYTE = 1024 if sys.platform != "darwin" else 2**20  # in units of ru_maxrss
 

@@ -26,6 +26,9 @@ from _schedule_checker import checked_makespans
 from _talking_figure import draw_losses
 from job_shop import BEST_KNOWN, RULES, TAILLARD, gaps, interval
 
+from camac_dra.cluster.ray_session import ray_session
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import EnvironmentConfig
 from camac_dra.coordination.plant import SimulatedPlant
 from camac_dra.deployment.runtime.chaos import ChaosSpec
 from camac_dra.deployment.runtime.deployment import Deployment, Options
@@ -36,9 +39,6 @@ from camac_dra.training.evaluation.allocation.schedules import gantt_chart, writ
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.evaluation.without_messages import WithoutMessages
 from camac_dra.training.starting_weights import with_starting_weights
-from camac_dra.utils.cluster.ray_session import ray_session
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.schema import EnvironmentConfig
 from camac_dra.utils.shop import Schedule
 
 PARTS = ("taillard", "controls", "full", "odd", "losses", "killed", "large")

@@ -55,13 +55,13 @@ import torch
 from _training_runs import positive, train
 from scipy import stats
 
-from camac_dra.environment.foreign import ForeignFactory
+from camac_dra.config.config_loader import as_yaml, build_config
+from camac_dra.config.schema import Config
+from camac_dra.environment.third_party import ThirdPartyFactory
+from camac_dra.training.evaluation.third_party.comparison import BatchPolicy, RandomPolicy, run_policy
 from camac_dra.training.evaluation.third_party.competition import find_sides, plan_match
-from camac_dra.training.evaluation.third_party.foreign import BatchPolicy, RandomPolicy, run_policy
 from camac_dra.training.starting_weights import with_starting_weights
-from camac_dra.utils.config.config_loader import as_yaml, build_config
-from camac_dra.utils.file_handler import atomic_write_bytes, json_bytes
-from camac_dra.utils.schema import Config
+from camac_dra.utils.files import atomic_write_bytes, json_bytes
 
 HERE = Path(__file__).resolve().parent
 sys.path.append(str(HERE.parent.parent))  # for the environments in experiments/
@@ -109,7 +109,7 @@ def score(policy: BatchPolicy, config: Config, task: Task, episodes: int) -> Res
         sides = plan_match(policy, RandomPolicy(), problem, episodes, seed)()
         won = {result.side: result.shares()["won"] for result in sides}
         return {"score": float(np.mean(list(won.values()))), "won": won}
-    returns = run_policy(policy, ForeignFactory.of(problem), episodes, seed)
+    returns = run_policy(policy, ThirdPartyFactory.of(problem), episodes, seed)
     return {"score": float((returns.per_agent if task.per_agent else returns.reward).mean())}
 
 
@@ -157,7 +157,7 @@ def read_benchmarl(path: Path) -> Result:
 def adapter_overhead(num_envs: int, episodes: int) -> float:
     """Return the CPU time of our adapter relative to VMAS alone, alternating between them at every step."""
     torch.set_num_threads(1)
-    factory = ForeignFactory.of(build_config("vmas_navigation").environment)
+    factory = ThirdPartyFactory.of(build_config("vmas_navigation").environment)
     adapter = factory(num_envs, 0)
     simulator = factory.make(num_envs=num_envs)
     adapter.reset()

@@ -23,16 +23,16 @@ from typing import Any
 from ray.rllib.algorithms.ppo import PPOConfig
 from ray.rllib.connectors.env_to_module import MeanStdFilter
 
+from camac_dra.cluster.ray_session import quiet_ray, ray_session
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.requirements import sampled
+from camac_dra.config.schema import Config
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.rllib import RLlibEnvironment, network_spec, policies, save_policies
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.algorithms.ppo import VALUE_WEIGHT
 from camac_dra.training.evaluation.episodes import evaluate, reference_points, summarise
-from camac_dra.utils.cluster.ray_session import quiet_ray, ray_session
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.config.requirements import sampled
-from camac_dra.utils.schema import Config
 
 GOAL = 0.7  # fraction of the optimum
 TARGET_RATIO = 8.0

@@ -28,6 +28,8 @@ import ray
 import torch
 from _cpu_time import cpu_seconds
 
+from camac_dra.cluster.ray_settings import start_ray
+from camac_dra.config.config_loader import build_config
 from camac_dra.coordination import Agent, SimulatedPlant
 from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.deployment.runtime.third_party.deployment import ThirdPartyDeployment
@@ -37,8 +39,6 @@ from camac_dra.models.acting import JointPolicy
 from camac_dra.models.factory import make_actor
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.evaluation.tasks import task_for
-from camac_dra.utils.cluster.ray_settings import start_ray
-from camac_dra.utils.config.config_loader import build_config
 
 ROOT = Path(__file__).resolve().parents[2]
 ROUNDS = 5  # turns of each deployment in a comparison

@@ -25,10 +25,10 @@ import pandas as pd
 from _commands import measure_command
 
 from camac_dra.apps.planning.capacity import Need
+from camac_dra.apps.planning.demand.reading import read_demand
 from camac_dra.apps.planning.inputs import Source, read_case
 from camac_dra.apps.planning.simulators import PausableWork, Simulator, WholeJobs, service_level
-from camac_dra.tables import read_demand
-from camac_dra.utils.command_line import run_command
+from camac_dra.config.command_line import run_command
 
 PATIENCES = ("4h", "24h")
 IN_TIME = 99.0  # per cent

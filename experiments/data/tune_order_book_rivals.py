@@ -3,12 +3,12 @@
 The shops are those of ``--config order_book``, in the sizes of both training and test. It takes ten minutes.
 """
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.scenarios.job_shop.order_book.baselines import Expert, TunedRule
 from camac_dra.environment.scenarios.job_shop.order_book.dynamics import OrderBook
 from camac_dra.environment.scenarios.job_shop.order_book.settings import Settings
 from camac_dra.environment.scenarios.job_shop.order_book.tuning import TrainingShops, tune_margins, tune_rule
-from camac_dra.utils.config.config_loader import build_config
 
 SHOPS_PER_GENERATION = 300
 

@@ -12,8 +12,8 @@ from typing import Any
 
 from tensorboard.backend.event_processing.event_file_loader import LegacyEventFileLoader
 
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.schema import Config
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 from tests.cluster.nodes import FORKED_PYTHON, HEAD, PROJECT, Nodes, eventually
 from tests.training.small_runs import train
 

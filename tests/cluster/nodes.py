@@ -35,7 +35,7 @@ PROJECT = "camac-dra"  # in the home folder
 FORK_SERVER = "tmp/fork_server"  # on a node's disk
 FORKED_PYTHON = f"python /{FORK_SERVER}/forked_worker.py"  # takes -m MODULE
 WITHOUT_CLOUD_QUERIES = (
-    f"RAY_START_HOOK=camac_dra.utils.cluster.ray_internals.drop_dashboard_process PYTHONPATH=/root/{PROJECT}"
+    f"RAY_START_HOOK=camac_dra.cluster.ray_internals.drop_dashboard_process PYTHONPATH=/root/{PROJECT}"
 )
 
 

@@ -8,7 +8,7 @@ from zipfile import ZipFile
 import pytest
 import yaml
 
-from camac_dra.utils.upload.selection import CREDENTIAL_FOLDERS, CREDENTIAL_NAMES, select_files
+from camac_dra.cluster.upload.selection import CREDENTIAL_FOLDERS, CREDENTIAL_NAMES, select_files
 from tests.cluster.nodes import ROOT
 
 LAUNCHERS = ["local", "aws", "gcp"]

@@ -22,7 +22,7 @@ NODES = """
 import sys
 from pathlib import Path
 from ray.cluster_utils import Cluster
-from camac_dra.utils.cluster.ray_internals import without_dashboard_process
+from camac_dra.cluster.ray_internals import without_dashboard_process
 from tests.tools.light_ray import light_ray
 
 server = Path(sys.argv[1])

@@ -8,7 +8,7 @@ from unittest import mock
 import pytest
 
 from camac_dra import run
-from camac_dra.utils.config.config_loader import build_config
+from camac_dra.config.config_loader import build_config
 from tests.cluster.nodes import ROOT
 from tests.real_slurm import CAN_WAIT
 

@@ -11,12 +11,12 @@ import time
 
 import pytest
 
-from camac_dra.environment.foreign import ForeignFactory
+from camac_dra.config.config_loader import build_config
+from camac_dra.environment.third_party import ThirdPartyFactory
 from camac_dra.models import load_policy
 from camac_dra.models.checkpoints import find_checkpoint, read_checkpoint
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.training.evaluation.third_party.foreign import run_policy
-from camac_dra.utils.config.config_loader import build_config
+from camac_dra.training.evaluation.third_party.comparison import run_policy
 from tests.cluster.depot import write_depot
 from tests.cluster.jobs import (
     ON_CLUSTER,
@@ -41,7 +41,7 @@ print(urllib3.request("GET", "http://10.77.0.1:8080", headers={"Authorization": 
 ' """
 COUNT_GPUS = f"""
 import ray
-from camac_dra.utils.cluster.ray_session import ray_session
+from camac_dra.cluster.ray_session import ray_session
 with ray_session(0, "{HEAD}"):
     print("GPUs:", ray.cluster_resources()["GPU"])
 """
@@ -369,7 +369,7 @@ def test_cars_on_three_nodes_hear_their_moving_neighbours(cluster):
     assert summary["learned_messages"] > 4 * summary["missed_messages"] > 0
     cars = load_policy(cluster.home() / PROJECT / "runs" / "junction")
     cars.action_mode = "most_likely"
-    expected = run_policy(cars, ForeignFactory.of(config.environment), 1, config.training.evaluation_seed)
+    expected = run_policy(cars, ThirdPartyFactory.of(config.environment), 1, config.training.evaluation_seed)
     assert summary["episodes"][0]["reward"] == pytest.approx(expected.reward[0])
     (cluster.home() / PROJECT / "my_cars.py").write_text(GREETING_CAR)
     with Deploy(cluster, f"{options} --steps 45 --agent my_cars.Car", run="junction") as deploy:

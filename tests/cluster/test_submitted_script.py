@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from camac_dra.config.command_line import module_command
+from camac_dra.config.config_file import read_config_file
 from camac_dra.utils import job_paths
-from camac_dra.utils.command_line import module_command
-from camac_dra.utils.config.config_file import read_config_file
 from tests.cluster.depot import write_depot
 from tests.cluster.nodes import ROOT
 

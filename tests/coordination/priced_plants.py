@@ -6,8 +6,8 @@ from typing import Any
 
 import numpy as np
 
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.coordination.plant import Effect, MeasuredPlant, Measurement
-from camac_dra.utils.schema.environment import EnvironmentConfig
 
 NOON = datetime(2024, 7, 1, 12, tzinfo=UTC).timestamp()
 HOUR = 3600.0

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
-from camac_dra.utils.schema.environment import EnvironmentConfig
+from camac_dra.config.schema.environment import EnvironmentConfig
 
 
 def problem(names: Sequence[str] = ("search", "ads"), **limits: float) -> EnvironmentConfig:

@@ -4,6 +4,7 @@ import numpy as np
 import pytest
 import torch
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.coordination import agent as module
 from camac_dra.coordination.agent import Agent
 from camac_dra.coordination.message_bus import MessageBus
@@ -11,7 +12,6 @@ from camac_dra.environment import Environment
 from camac_dra.models import AttentionNetwork, DQNAgent, JointPolicy
 from camac_dra.models.factory import make_actor
 from camac_dra.models.team import PolicyMapping
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import AgentError, ModelError
 
 RING = {"num_agents": 4, "topology": "ring"}

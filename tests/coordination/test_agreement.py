@@ -6,13 +6,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.extra import numpy as arrays
 
+from camac_dra.config.validation import validated
 from camac_dra.coordination import make_agreement
 from camac_dra.coordination.agreement import OBJECTIVES
 from camac_dra.coordination.agreement.protocols import Partners
 from camac_dra.environment.allocation.groups import Groups
 from camac_dra.environment.allocation.market import clear_market
 from camac_dra.environment.topology import Topology
-from camac_dra.utils.config.validation import validated
 from camac_dra.utils.errors import ConfigurationError
 
 AMOUNTS = arrays.arrays(np.float64, (5, 2), elements=st.floats(0.0, 20.0))

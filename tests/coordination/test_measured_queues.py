@@ -7,10 +7,10 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.coordination.plant import Effect, SimulatedPlant
 from camac_dra.environment.allocation.deadlines import due_within
 from camac_dra.environment.observations.observer import ELAPSED, PARTIAL_PER_RESOURCE
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ActionError
 from tests.coordination.priced_plants import HOUR, Service, traced
 from tests.coordination.small_plants import problem

@@ -3,9 +3,9 @@
 import numpy as np
 import pytest
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.coordination.plant import Effect, MeasuredPlant, Measurement, Plant, SimulatedPlant
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ActionError, ConfigurationError, PlantError
 
 SMALL = {"environment.num_agents": 4, "environment.max_episode_length": 6}

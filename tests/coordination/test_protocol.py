@@ -9,6 +9,8 @@ from typing import Any
 import numpy as np
 import pytest
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.validation import validated
 from camac_dra.coordination import protocol as module
 from camac_dra.coordination.agent import Agent
 from camac_dra.coordination.agreement import (
@@ -25,8 +27,6 @@ from camac_dra.coordination.protocol import STRATEGIES, Protocol
 from camac_dra.coordination.scheduler import Scheduler
 from camac_dra.environment import Environment
 from camac_dra.environment.agreement import in_fair_shares
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.config.validation import validated
 from camac_dra.utils.errors import ConfigurationError, ProtocolError
 
 SETTINGS = {

@@ -14,6 +14,10 @@ from gymnasium import spaces
 
 from camac_dra import run
 from camac_dra.cli.data import print_data_notes, with_data
+from camac_dra.config.config_loader import as_dict, build_config
+from camac_dra.config.schema.base import Section
+from camac_dra.config.schema.environment import EnvironmentConfig
+from camac_dra.config.schema.topology import TopologyOptions
 from camac_dra.coordination import Agent
 from camac_dra.deployment.runtime.deployment import fallback_rule
 from camac_dra.environment import Constraints, Dynamics, Environment, ResourcePool, Topology
@@ -27,11 +31,7 @@ from camac_dra.training import Trainer
 from camac_dra.training.evaluation.held_out import _survey
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.utils import ConfigLoader, FileHandler
-from camac_dra.utils.config.config_loader import as_dict, build_config
 from camac_dra.utils.errors import ConfigurationError, OracleError
-from camac_dra.utils.schema.base import Section
-from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.schema.topology import TopologyOptions
 from tests.customisations.table import Subject
 
 PROBLEM = {"num_agents": 3, "max_episode_length": 3, "action_size": 4}

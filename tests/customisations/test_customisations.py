@@ -14,8 +14,8 @@ import numpy as np
 import pytest
 import torch
 
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.customisation import Fixed
+from camac_dra.utils.logger import warn_once
 from tests.customisations.table import Reached, Row, Subject, members
 
 PACKAGES = [

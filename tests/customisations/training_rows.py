@@ -23,8 +23,8 @@ from camac_dra.training import (
 from camac_dra.training.algorithm import build_algorithm
 from camac_dra.training.environments import vector_factory
 from tests.customisations.table import Subject
-from tests.training.test_foreign_training import foreign
 from tests.training.test_reward_credit import EPISODES, LENGTH, Parallel
+from tests.training.test_third_party_training import third_party
 
 PROBLEM = {"num_agents": 3, "max_episode_length": 3, "action_size": 4}
 
@@ -269,7 +269,7 @@ def begun(manager: EpisodeManager, call: Any = list) -> Any:
 def credited(has_credit: bool = True, **arguments: Any) -> Any:
     """Play a third-party environment that also pays absent agents."""
     EPISODES.clear()
-    config = foreign(
+    config = third_party(
         Path("unused"), f"{Parallel.__module__}.Parallel", LENGTH, environment__competitive=False
     )
     algorithm = build_algorithm(config, vector_factory(config))

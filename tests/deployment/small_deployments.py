@@ -11,6 +11,10 @@ from typing import Any
 import numpy as np
 import torch
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config, ModelConfig
+from camac_dra.config.schema.environment import EnvironmentConfig
+from camac_dra.config.validation import validated
 from camac_dra.coordination.agreement import CommunicationCost
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.plant import Effect, MeasuredPlant, Measurement, SimulatedPlant
@@ -22,10 +26,6 @@ from camac_dra.environment.observations.observer import LAST_REQUEST
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.factory import make_actor
 from camac_dra.models.team import PolicyMapping
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.config.validation import validated
-from camac_dra.utils.schema import Config, ModelConfig
-from camac_dra.utils.schema.environment import EnvironmentConfig
 
 PROBLEM = {
     "environment.num_agents": 4,

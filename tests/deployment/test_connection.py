@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.deployment.runtime.connection import describe_plant, open_plant
 from camac_dra.deployment.runtime.deploy import Request, deploy
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 from tests.coordination.priced_plants import HOUR, NOON, Service, traced
 from tests.coordination.small_plants import problem, serving

@@ -9,6 +9,7 @@ import torch
 from torch import nn
 
 from camac_dra import models
+from camac_dra.config.config_loader import build_config
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.plant import SimulatedPlant
 from camac_dra.deployment.runtime.deploy import Request, deploy
@@ -25,7 +26,6 @@ from camac_dra.models.team import PolicyMapping
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.online_learning import learns_online
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError, ModelError
 from tests.deployment.small_deployments import decide, make_hosts
 

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.deployment.runtime import deploy
-from camac_dra.utils.config.config_loader import build_config
 from tests.coordination.priced_plants import HOUR, NOON, Service, traced
 
 

@@ -9,6 +9,8 @@ import numpy as np
 import pytest
 import torch
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 from camac_dra.coordination.agreement import make_agreement
 from camac_dra.coordination.plant import SimulatedPlant
 from camac_dra.deployment.runtime.chaos import ChaosSpec
@@ -21,9 +23,7 @@ from camac_dra.models.acting import JointPolicy
 from camac_dra.models.factory import make_actor
 from camac_dra.models.heuristics.rules import FairShare, Greedy
 from camac_dra.models.team import PolicyMapping
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import AgentError, ConfigurationError, FleetError, OutputError, PlantError
-from camac_dra.utils.schema import Config
 from tests.deployment.small_deployments import (
     PROBLEM,
     ConstantPolicy,

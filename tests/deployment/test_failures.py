@@ -11,10 +11,10 @@ from torch import nn
 
 from camac_dra.apps.shop.running_shop import ShopRequest, deploy_shop
 from camac_dra.apps.shop.running_shop import deploy as shop_deploy
+from camac_dra.config.config_loader import build_config
 from camac_dra.deployment import deploy_agent
 from camac_dra.models import BaseModel
 from camac_dra.run import main
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import AgentError
 from tests.apps.shop.test_running_shop import PATIENT, ScriptedShop
 from tests.deployment.own_agents import Greedy, Plain, local_deployment

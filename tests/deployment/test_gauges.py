@@ -6,12 +6,12 @@ from dataclasses import replace
 import pytest
 from ray.util import metrics
 
+from camac_dra.config.schema import Config
 from camac_dra.coordination.plant import SimulatedPlant
 from camac_dra.deployment.runtime import ray_metrics
 from camac_dra.deployment.runtime.deployment import Deployment
 from camac_dra.deployment.runtime.ray_metrics import DecisionMetrics
 from camac_dra.models.heuristics import FairShare
-from camac_dra.utils.schema import Config
 from tests.deployment.test_ledger import AGENTS, column, entry
 from tests.real_kubernetes import eventually
 

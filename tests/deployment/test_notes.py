@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.coordination.agreement import Channel, MessageFaults
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.plant import SimulatedPlant
@@ -23,7 +24,6 @@ from camac_dra.environment.dynamics_api import fit_to_data
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.evaluation.without_messages import WithoutMessages
-from camac_dra.utils.config.config_loader import build_config
 from tests.environment.scenarios.job_shop.test_dynamics import awkward_orders
 from tests.talking import OPTIONS, random_agents, talking_config
 from tests.test_readme import ROOT

@@ -3,12 +3,12 @@
 import numpy as np
 import pytest
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.coordination.plant import SimulatedPlant
 from camac_dra.deployment.runtime.deployment import Deployment
 from camac_dra.deployment.runtime.ledger import CAPACITY_EXHAUSTED, OWN_LIMIT_REACHED, REQUESTS_FELL_SHORT
 from camac_dra.deployment.runtime.report import Deployed
 from camac_dra.models.heuristics import make_heuristic
-from camac_dra.utils.config.config_loader import build_config
 
 
 def deployed(scenario, baseline, **options):

@@ -21,7 +21,7 @@ from camac_dra.deployment.runtime.fleet import Fleet
 from camac_dra.deployment.runtime.loop import Options
 from camac_dra.deployment.runtime.third_party.deployment import ThirdPartyDeployment
 from camac_dra.deployment.runtime.third_party.plant import ThirdPartyPlant
-from camac_dra.environment.foreign import ForeignFactory
+from camac_dra.environment.third_party import ThirdPartyFactory
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.deciding import SilentDecider
 from camac_dra.models.factory import make_actor
@@ -29,14 +29,14 @@ from camac_dra.models.policy_loading import RecordedPolicy
 from camac_dra.models.team import PolicyMapping
 from camac_dra.run import main
 from camac_dra.training.evaluation.tasks import task_for
-from camac_dra.training.evaluation.third_party.foreign import run_policy
+from camac_dra.training.evaluation.third_party.comparison import run_policy
 from camac_dra.training.global_generators import preserved_global_generators
 from camac_dra.training.persistence.run_directory import comparable_settings
 from camac_dra.utils import FileHandler
 from camac_dra.utils.errors import CapabilityError, PlantError
 from tests.deployment.shifts import Shifts
 from tests.environment.drifters import DRIFTERS
-from tests.training.test_foreign_training import foreign
+from tests.training.test_third_party_training import third_party
 
 SIMULATOR = "tests.deployment.shifts"
 SHIFTS = f"{SIMULATOR}.Shifts"
@@ -104,7 +104,7 @@ def make_config(factory=SHIFTS, options=None, **settings):
         "coordination__message_timeout": 60,
         **settings,
     }
-    return foreign(Path("unused"), factory, LENGTH, **settings)
+    return third_party(Path("unused"), factory, LENGTH, **settings)
 
 
 def make_policy(config, mode="most_likely"):
@@ -190,7 +190,7 @@ def test_deployed_actions_are_exactly_those_of_an_evaluation(case, mode, tmp_pat
     config = make_config(factory, options, **settings)
     policy = make_policy(config, mode)
     recorded = RecordedPolicy(policy)
-    expected = run_policy(recorded, ForeignFactory.of(config.environment), 1, SEED)
+    expected = run_policy(recorded, ThirdPartyFactory.of(config.environment), 1, SEED)
     with deployed(config, policy, tmp_path) as deployment:
         summary = deployment.run(LENGTH + 1, lambda: deployment.episodes > 0)
     for index, agent in enumerate(expected.agent_ids):
@@ -218,7 +218,7 @@ def test_links_between_processes_lose_the_larger_of_drop_and_message_loss(loss, 
 def test_later_lossy_episodes_are_those_of_an_evaluation(tmp_path):
     config = make_config(DRIFTERS, {"away": 0.2}, **MOVING, **LOSSY, model__recurrent_size=8)
     policy = make_policy(config)
-    expected = run_policy(policy, ForeignFactory.of(config.environment), 3, SEED)
+    expected = run_policy(policy, ThirdPartyFactory.of(config.environment), 3, SEED)
     with deployed(config, policy, tmp_path, agents_per_actor=2) as deployment:
         summary = deployment.run(3 * LENGTH)
     assert [episode["reward"] for episode in summary.episodes] == expected.reward.tolist()
@@ -230,7 +230,7 @@ def test_later_lossy_episodes_are_those_of_an_evaluation(tmp_path):
 def test_later_episodes_are_those_of_an_evaluation(case, continuous, tmp_path):
     config = make_config(options={"continuous": continuous}, **PARITY[case][2])
     policy = make_policy(config)
-    expected = run_policy(policy, ForeignFactory.of(config.environment), 3, SEED)
+    expected = run_policy(policy, ThirdPartyFactory.of(config.environment), 3, SEED)
     with deployed(config, policy, tmp_path, agents_per_actor=3) as deployment:
         summary = deployment.run(3 * LENGTH)
     assert [episode["reward"] for episode in summary.episodes] == pytest.approx(expected.reward, abs=1e-4)

@@ -13,10 +13,10 @@ from camac_dra.deployment.runtime.loop import Options
 from camac_dra.deployment.runtime.third_party.deployment import ThirdPartyDeployment
 from camac_dra.deployment.runtime.third_party.plant import ThirdPartyPlant
 from camac_dra.deployment.runtime.user_agents.host import AgentSpec
-from camac_dra.environment.foreign import ForeignFactory
+from camac_dra.environment.third_party import ThirdPartyFactory
 from camac_dra.models.policy_loading import RecordedPolicy
 from camac_dra.run import main
-from camac_dra.training.evaluation.third_party.foreign import run_foreign_baselines, run_policy
+from camac_dra.training.evaluation.third_party.comparison import run_policy, run_third_party_baselines
 from camac_dra.training.global_generators import preserved_global_generators
 from tests.deployment.own_agents import Plain, agents_of, counts_of, in_this_process
 from tests.deployment.shifts import Shifts
@@ -106,7 +106,7 @@ def test_the_trained_policy_of_an_agent_takes_the_actions_of_evaluate(case, per_
     config = config_of(case)
     policy = make_policy(config, mode)
     recorded = RecordedPolicy(policy)
-    expected = run_policy(recorded, ForeignFactory.of(config.environment), 1, SEED)
+    expected = run_policy(recorded, ThirdPartyFactory.of(config.environment), 1, SEED)
     policy.seed(SEED)
     with deployed(agent, config, policy, tmp_path, per_actor) as deployment:
         summary = deployment.run(LENGTH + 1, lambda: deployment.episodes > 0)
@@ -204,7 +204,7 @@ def test_infos_that_cannot_be_pickled_arrive_without_their_objects(tmp_path):
 @pytest.mark.parametrize(("rule", "row"), [("random", 0), ("counting", 1)])
 def test_a_baseline_plays_the_episodes_of_evaluate_without_processes(rule, row, tmp_path):
     config = make_config(environment__baselines=[COUNTING])
-    expected = run_foreign_baselines(config.environment, 2, SEED)[row]
+    expected = run_third_party_baselines(config.environment, 2, SEED)[row]
     with deployed(None, config, None, tmp_path, rule=rule) as deployment:
         summary = deployment.run(2 * LENGTH)
     assert [episode["reward"] for episode in summary.episodes] == pytest.approx(expected.reward)

@@ -13,6 +13,7 @@ import numpy as np
 import pytest
 import torch
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.coordination import Agent, MessageBus, SimulatedPlant
 from camac_dra.deployment import deploy_agent
 from camac_dra.deployment.runtime.user_agents import host
@@ -22,9 +23,8 @@ from camac_dra.models.acting import JointPolicy
 from camac_dra.models.factory import make_actor
 from camac_dra.models.team import PolicyMapping
 from camac_dra.run import main
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import AgentError, ConfigurationError, WorkerStartError
+from camac_dra.utils.logger import warn_once
 from tests.deployment.own_agents import Broken, Greedy, Plain, agents_of, local_deployment
 from tests.deployment.small_deployments import (
     PROBLEM,

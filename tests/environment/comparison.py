@@ -2,10 +2,10 @@
 
 import numpy as np
 
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.agreement import PerfectAgreement
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.utils.schema.environment import EnvironmentConfig
 from tests.environment.problems import random_actions
 from tests.environment.reference import Events, Limits, Outcome, ReferenceEnvironment
 

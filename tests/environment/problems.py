@@ -5,8 +5,8 @@ from typing import Any
 import numpy as np
 from hypothesis import strategies as st
 
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.allocation import STRATEGIES
-from camac_dra.utils.schema.environment import EnvironmentConfig
 
 RESOURCES = ("cpu", "memory", "bandwidth")
 STEPS = 6

@@ -11,10 +11,10 @@ from typing import Any
 
 import numpy as np
 
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.allocation import get_mechanism
 from camac_dra.environment.allocation.groups import Groups
 from camac_dra.environment.state import EnvironmentState
-from camac_dra.utils.schema.environment import EnvironmentConfig
 
 Matrix = list[list[float]]
 

@@ -4,9 +4,9 @@ from typing import Any
 
 import numpy as np
 
+from camac_dra.config.schema.base import Section
 from camac_dra.environment.dynamics_api import Dynamics
 from camac_dra.environment.state import Offer, Outcome, World
-from camac_dra.utils.schema.base import Section
 
 
 class Spoiled(Dynamics):

@@ -8,10 +8,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.extra.numpy import arrays
 
+from camac_dra.config.config_loader import as_yaml, build_config
 from camac_dra.environment import Environment, VectorEnvironment
 from camac_dra.environment.allocation import get_mechanism
 from camac_dra.environment.allocation.groups import Groups
-from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import ConfigurationError
 
 SMALL = {"num_agents": 3, "max_episode_length": 4}

@@ -6,9 +6,9 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.run import main
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 
 WORKSHOP = str(Path(__file__).with_name("workshop.yaml"))

@@ -3,10 +3,10 @@
 import numpy as np
 import pytest
 
+from camac_dra.config.schema import Config
 from camac_dra.environment.oracle import record_episodes, solve_oracle
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import HEURISTICS, Heuristic
-from camac_dra.utils.schema import Config
 
 SEED = 1_000_000
 EPISODES = 8

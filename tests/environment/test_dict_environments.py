@@ -14,12 +14,12 @@ from ray.rllib.env.env_context import EnvContext
 from ray.rllib.env.multi_agent_env import MultiAgentEnv
 from ray.rllib.env.wrappers.pettingzoo_env import ParallelPettingZooEnv, PettingZooEnv
 
-from camac_dra.environment.foreign import ForeignFactory, ForeignVectorEnvironment, gymnasium_envs
-from camac_dra.environment.foreign.env_context import Placement, call_factory, in_worker, placed
-from camac_dra.environment.foreign.spaces import CommonSpaces
+from camac_dra.environment.third_party import ThirdPartyFactory, ThirdPartyVectorEnvironment, gymnasium_envs
+from camac_dra.environment.third_party.env_context import Placement, call_factory, in_worker, placed
+from camac_dra.environment.third_party.spaces import CommonSpaces
 from camac_dra.training.rollout.credit import Outcomes, RewardCredit
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.logger import warn_once
 from tests.environment import rllib_apis
 from tests.environment.other_apis import Keyed, Nim, make_keyed
 from tests.environment.rllib_apis import TWO, Scripted
@@ -32,7 +32,7 @@ GO_ON = {"__all__": False}
 def play(*steps, first="abc"):
     """Return the simulator and the results of one scripted episode."""
     simulator = Scripted({"first": first, "steps": steps})
-    env = ForeignVectorEnvironment(lambda: simulator, autoreset=False, max_steps=10)
+    env = ThirdPartyVectorEnvironment(lambda: simulator, autoreset=False, max_steps=10)
     env.reset()
     results = []
     while env.present.any():
@@ -57,7 +57,7 @@ def play(*steps, first="abc"):
     ],
 )
 def test_class_or_creator_gets_an_env_context(name, options):
-    factory = ForeignFactory(f"{APIS}.{name}", options)
+    factory = ThirdPartyFactory(f"{APIS}.{name}", options)
     with placed(Placement(2, 4, 1)):
         context = pickle.loads(pickle.dumps(factory.make))().config
     assert isinstance(context, EnvContext)
@@ -71,7 +71,7 @@ def test_class_or_creator_gets_an_env_context(name, options):
 )
 def test_training_numbers_its_instances_and_evaluation_its_episodes(isolated, placements, tmp_path):
     with in_worker(2, 3):
-        factory = ForeignFactory(f"{APIS}.Matching", {"config": {"log": str(tmp_path)}})
+        factory = ThirdPartyFactory(f"{APIS}.Matching", {"config": {"log": str(tmp_path)}})
         env = factory(3, 0, autoreset=not isolated, isolated=isolated)
     env.reset()
     env.step(np.zeros((3, 2), int))
@@ -117,17 +117,17 @@ def test_error_of_a_creator_is_not_hidden_by_the_search_for_its_convention():
 
 def test_settings_outside_config_are_pointed_out():
     with pytest.raises(ConfigurationError, match=r"'size'.* belong under its key config"):
-        ForeignFactory(f"{APIS}.Scripted", {"size": 3}).make()
+        ThirdPartyFactory(f"{APIS}.Scripted", {"size": 3}).make()
 
 
 @pytest.mark.slow
 def test_other_environments_do_not_import_ray():
     code = f"""
 import contextlib, sys
-from camac_dra.environment.foreign import ForeignFactory
-ForeignFactory('{make_keyed.__module__}.make_keyed', dict(config=dict(size=1)))(2, 0).reset()
+from camac_dra.environment.third_party import ThirdPartyFactory
+ThirdPartyFactory('{make_keyed.__module__}.make_keyed', dict(config=dict(size=1)))(2, 0).reset()
 with contextlib.suppress(ValueError):
-    ForeignFactory('textwrap.dedent')(1, 0)  # lacks an argument
+    ThirdPartyFactory('textwrap.dedent')(1, 0)  # lacks an argument
 assert 'ray' not in sys.modules
 """
     subprocess.run([sys.executable, "-c", code], check=True, timeout=120)
@@ -143,7 +143,7 @@ def with_attributes(**attributes):
         env.__init__()
         return env
 
-    return ForeignVectorEnvironment(make)
+    return ThirdPartyVectorEnvironment(make)
 
 
 BY_AGENT = {"x": TWO, "y": spaces.Discrete(3)}
@@ -226,7 +226,7 @@ def test_agent_that_is_done_returns_after_a_gap_even_if_nobody_acts_in_it():
 def test_agent_that_returns_in_the_same_step_still_ends_its_trajectory():
     steps = [("", {"a": 1}, {"a": True, **GO_ON}, {}), ("a", {}, GO_ON, {}), ("", {"a": 5}, END, {})]
     _, results = play(*steps, first="a")
-    credit = RewardCredit(ForeignVectorEnvironment(partial(Scripted, {})), gamma=0.5)
+    credit = RewardCredit(ThirdPartyVectorEnvironment(partial(Scripted, {})), gamma=0.5)
     _, outcomes = credit.assign({}, Outcomes.of(results), results[-1].present)
     assert outcomes.rewards[outcomes.active].tolist() == [1, 5]
     assert outcomes.terminated[outcomes.active].tolist() == [True, True]
@@ -283,7 +283,7 @@ def test_simulator_that_cannot_go_on_ends_with_its_last_agent(caplog):
             return super().step({"a": action_dict["a"]})
 
     steps = [("c", {"a": 1}, {"a": True, "b": True, **GO_ON}, {"c": True, **GO_ON})]
-    env = ForeignVectorEnvironment(partial(Finished, {"steps": steps}))
+    env = ThirdPartyVectorEnvironment(partial(Finished, {"steps": steps}))
     env.reset()
     result = env.step(np.zeros((1, 3), int))
     assert (result.terminated.tolist(), result.truncated.tolist()) == ([[1, 1, 0]], [True])
@@ -297,7 +297,9 @@ def test_error_later_in_an_idle_period_is_the_simulators_error():
                 raise FileNotFoundError("day2.csv")
             return super().step(action_dict)
 
-    env = ForeignVectorEnvironment(partial(Failing, {"steps": [("", {}, ALL_DONE, {}), ("", {}, GO_ON, {})]}))
+    env = ThirdPartyVectorEnvironment(
+        partial(Failing, {"steps": [("", {}, ALL_DONE, {}), ("", {}, GO_ON, {})]})
+    )
     env.reset()
     with pytest.raises(ConfigurationError, match=r"raised FileNotFoundError: day2\.csv"):
         env.step(np.zeros((1, 3), int))
@@ -305,7 +307,9 @@ def test_error_later_in_an_idle_period_is_the_simulators_error():
 
 def test_metrics_cover_the_idle_steps_before_the_first_and_after_the_last_agent():
     steps = [("", {}, GO_ON, {}), ("abc", {}, GO_ON, {}), ("", {}, ALL_DONE, {}), ("", {}, END, {})]
-    env = ForeignVectorEnvironment(partial(Scripted, {"first": "", "steps": steps}), metrics={"time": "sum"})
+    env = ThirdPartyVectorEnvironment(
+        partial(Scripted, {"first": "", "steps": steps}), metrics={"time": "sum"}
+    )
     env.reset()
     assert env.step(np.zeros((1, 3), int)).episodes[0]["info/time"] == 1 + 2 + 3 + 4
 
@@ -319,7 +323,7 @@ def test_parallel_env_that_ends_while_all_is_false_is_named(caplog):
         return observations, rewards, {**terminations, **GO_ON}, truncations, infos
 
     simulator.step = step_with_all
-    env = ForeignVectorEnvironment(lambda: simulator)
+    env = ThirdPartyVectorEnvironment(lambda: simulator)
     env.reset()
     assert env.step(np.zeros((1, 3), int)).done.all()
     assert "ends when no agent is left, although '__all__' is false" in caplog.text
@@ -338,7 +342,7 @@ def test_turn_based_game_goes_on_if_players_join_in_the_turn_of_the_last_finishe
             else:
                 self._was_dead_step(action)
 
-    env = ForeignVectorEnvironment(partial(Rematch, 2), autoreset=False)
+    env = ThirdPartyVectorEnvironment(partial(Rematch, 2), autoreset=False)
     env.reset()
     assert [bool(env.step(np.ones((1, 2), int)).done[0]) for _ in range(3)] == [False, False, True]
 
@@ -365,7 +369,7 @@ def test_environment_in_which_nobody_acts_again_is_stopped(monkeypatch):
 def test_turns_are_discounted_per_own_move_and_rewards_while_waiting_count():
     steps = [("b", {}, {}, {}), ("c", {"a": 1}, {}, {}), ("a", {"a": 2}, {}, {}), ("", {"b": -4}, END, {})]
     _, results = play(*steps, first="a")
-    credit = RewardCredit(ForeignVectorEnvironment(partial(Scripted, {})), gamma=0.5)
+    credit = RewardCredit(ThirdPartyVectorEnvironment(partial(Scripted, {})), gamma=0.5)
     _, outcomes = credit.assign({}, Outcomes.of(results), results[-1].present)
     assert outcomes.discounts is None
     assert outcomes.rewards[outcomes.active].tolist() == [3, -4, 0, 0]
@@ -373,7 +377,7 @@ def test_turns_are_discounted_per_own_move_and_rewards_while_waiting_count():
 
 
 def test_baseline_sees_the_environment_and_its_common_infos():
-    env = ForeignVectorEnvironment(partial(Scripted, {"steps": [("a", {"a": 0}, {}, {})], "first": "a"}))
+    env = ThirdPartyVectorEnvironment(partial(Scripted, {"steps": [("a", {"a": 0}, {}, {})], "first": "a"}))
     env.reset()
     env.step(np.zeros((1, 3), int))
     seen = env.call_baseline("rule", lambda env, _, infos: (env.unwrapped.acted, infos))
@@ -398,7 +402,7 @@ def test_invalid_results_are_reported(step, message):
 @pytest.mark.parametrize("wrapper", [PettingZooEnv, ParallelPettingZooEnv])
 def test_rllibs_wrappers_of_pettingzoo_play_whole_episodes(wrapper):
     make = simple_spread_v4.env if wrapper is PettingZooEnv else simple_spread_v4.parallel_env
-    env = ForeignVectorEnvironment(lambda: wrapper(make(max_cycles=2)), autoreset=False)
+    env = ThirdPartyVectorEnvironment(lambda: wrapper(make(max_cycles=2)), autoreset=False)
     env.reset()
     actions = 0
     while env.present.any():
@@ -413,7 +417,7 @@ def test_rllibs_wrappers_of_pettingzoo_play_whole_episodes(wrapper):
 @pytest.mark.parametrize("wrap", [lambda env: env, gymnasium.wrappers.PassiveEnvChecker])
 def test_gymnasium_dicts_have_a_team_reward_masks_and_complete_actions(wrap):
     simulator = Keyed()
-    env = ForeignVectorEnvironment(lambda: wrap(simulator), autoreset=False)
+    env = ThirdPartyVectorEnvironment(lambda: wrap(simulator), autoreset=False)
     env.reset()
     assert env.action_masks.tolist() == [[[False, True], [True, True]]]
     first, second = (env.step(np.ones((1, 2), int)) for _ in range(2))

@@ -6,8 +6,8 @@ from typing import Any
 import numpy as np
 import pytest
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.utils.config.config_loader import build_config
 
 EVENTS = {
     "load": 1.4,

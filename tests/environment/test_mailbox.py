@@ -3,9 +3,9 @@
 import numpy as np
 import pytest
 
-from camac_dra.environment.foreign.hearing import Hearing
-from camac_dra.environment.foreign.neighbours import ChannelModel, as_table
 from camac_dra.environment.mailbox import draw_losses
+from camac_dra.environment.third_party.hearing import Hearing
+from camac_dra.environment.third_party.neighbours import ChannelModel, as_table
 
 ENVS, AGENTS, SLOTS = 3, 5, 3
 

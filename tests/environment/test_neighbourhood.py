@@ -3,10 +3,10 @@
 import numpy as np
 import pytest
 
+from camac_dra.config.schema.topology import TopologyOptions
 from camac_dra.environment.mailbox import edge_delays
 from camac_dra.environment.observations.neighbourhood import NeighbourDemand, TopologyMailbox
 from camac_dra.environment.topology import Topology
-from camac_dra.utils.schema.topology import TopologyOptions
 
 NUM_ENVS = 3
 RESOURCES = 2

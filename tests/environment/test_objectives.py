@@ -8,6 +8,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from camac_dra.config.schema.environment import OBJECTIVES, EnvironmentConfig
 from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.environment.agreement import PerfectAgreement
 from camac_dra.environment.allocation import is_deterministic
@@ -15,7 +16,6 @@ from camac_dra.environment.rewards.reward import check_objective_weights
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema.environment import OBJECTIVES, EnvironmentConfig
 from tests.environment.problems import EVENTFUL, problem, random_actions, sections
 
 WEIGHTED: dict[str, Any] = {

@@ -6,9 +6,9 @@ from typing import Any
 import numpy as np
 import pytest
 
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.errors import TopologyError
-from camac_dra.utils.schema.environment import EnvironmentConfig
 from tests.environment.problems import EVENTFUL, problem, random_actions
 
 NUM_ENVS = 2

@@ -10,13 +10,13 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from scipy.optimize import linprog
 
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import make_dynamics, queue_plan
 from camac_dra.environment.dynamics.queues import Draw
 from camac_dra.environment.oracle import Episodes, OracleSolution, record_episodes, solve_oracle
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.errors import OracleError
-from camac_dra.utils.schema.environment import EnvironmentConfig
 from tests.environment.problems import CONSTANT, EVENTFUL, problem, sections
 
 SEED = 3

@@ -9,10 +9,10 @@ import pytest
 from numpy.testing import assert_array_equal
 
 from camac_dra.apps.carbon.gpu_carbon import demand_by_day, hourly_carbon
+from camac_dra.config.config_loader import as_yaml, build_config
 from camac_dra.environment.dynamics.publication import Publication
 from camac_dra.environment.dynamics.queues import Queues
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import ConfigurationError, TraceError
 
 HOURS = pd.date_range("2024-06-01", periods=96, freq="h")

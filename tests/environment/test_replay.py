@@ -6,13 +6,13 @@ from typing import Any
 import numpy as np
 import pytest
 
+from camac_dra.config.schema import EnvironmentConfig
 from camac_dra.environment.dynamics.replay import ReplayDynamics
 from camac_dra.environment.settings import describe_trace_costs
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import HEURISTICS
 from camac_dra.training.evaluation.comparison import compare
 from camac_dra.utils.errors import TraceError
-from camac_dra.utils.schema import EnvironmentConfig
 from tests.environment.comparison import assert_batches_match
 
 HEADER = "timestamp,agent_id,resource_type,amount,utilization"

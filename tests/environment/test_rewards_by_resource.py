@@ -7,10 +7,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.agreement import PerfectAgreement
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema.environment import EnvironmentConfig
 from tests.environment.problems import EVENTFUL, problem, random_actions
 
 NUM_ENVS = 2

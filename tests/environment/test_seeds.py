@@ -8,8 +8,8 @@ import pytest
 
 from camac_dra.environment import (
     Environment,
-    ForeignVectorEnvironment,
     RLlibEnvironment,
+    ThirdPartyVectorEnvironment,
     VectorEnvironment,
     parallel_env,
 )
@@ -23,7 +23,7 @@ ADAPTERS: dict[str, Callable[[], Any]] = {
     "dicts": lambda: Environment(CONFIG),
     "pettingzoo": lambda: parallel_env(CONFIG),
     "rllib": lambda: RLlibEnvironment(CONFIG),
-    "foreign": lambda: ForeignVectorEnvironment(lambda: parallel_env(CONFIG), 2),
+    "third_party": lambda: ThirdPartyVectorEnvironment(lambda: parallel_env(CONFIG), 2),
 }
 
 
@@ -39,15 +39,18 @@ def test_reset_rejects_invalid_seeds(adapter: str, seed: Any) -> None:
 @pytest.mark.parametrize("seed", INVALID_SEEDS, ids=repr)
 @pytest.mark.parametrize(
     "make",
-    [VectorEnvironment, lambda config, seed: ForeignVectorEnvironment(lambda: parallel_env(config), 1, seed)],
-    ids=["vector", "foreign"],
+    [
+        VectorEnvironment,
+        lambda config, seed: ThirdPartyVectorEnvironment(lambda: parallel_env(config), 1, seed),
+    ],
+    ids=["vector", "third_party"],
 )
 def test_constructors_reject_invalid_seeds(make: Callable[..., Any], seed: Any) -> None:
     with pytest.raises(ConfigurationError, match=r"seed must be a whole number of at least 0, got "):
         make(CONFIG, seed=seed)
 
 
-@pytest.mark.parametrize("adapter", ["vector", "foreign"])
+@pytest.mark.parametrize("adapter", ["vector", "third_party"])
 def test_rejected_seed_changes_nothing(adapter: str) -> None:
     shown = []
     for wrong in (False, True):

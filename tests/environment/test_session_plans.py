@@ -6,11 +6,11 @@ from typing import Any
 import numpy as np
 import pytest
 
+from camac_dra.config.validation import validated
 from camac_dra.coordination.plant import SimulatedPlant
 from camac_dra.environment.request_reader import RequestReader
 from camac_dra.environment.scenarios.smart_grid.sessions import SessionsDynamics
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.utils.config.validation import validated
 from camac_dra.utils.errors import ConfigurationError
 
 DAY = "2019-07-01T"

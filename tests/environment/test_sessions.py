@@ -7,12 +7,12 @@ from typing import Any
 import numpy as np
 import pytest
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import EnvironmentConfig
 from camac_dra.environment import Environment
 from camac_dra.environment.scenarios.smart_grid.sessions import SessionsDynamics
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError, TraceError
-from camac_dra.utils.schema import EnvironmentConfig
 
 HEADER = "station_id,arrival,departure,amount,estimated_departure"
 DAY = "2019-07-01T"

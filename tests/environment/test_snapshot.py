@@ -8,12 +8,12 @@ import numpy as np
 import pytest
 import torch
 
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.allocation import STRATEGIES
 from camac_dra.environment.dynamics import synthetic
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.utils.errors import ActionError, CheckpointError
-from camac_dra.utils.schema.environment import EnvironmentConfig
 from tests.environment.problems import EVENTFUL, problem, random_actions
 
 NUM_ENVS = 2

@@ -5,9 +5,9 @@ import networkx as nx
 import numpy as np
 import pytest
 
+from camac_dra.config.schema.topology import TopologyOptions
 from camac_dra.environment.topology import Topology
 from camac_dra.utils.errors import TopologyError
-from camac_dra.utils.schema.topology import TopologyOptions
 
 GENERATED = ["fully_connected", "ring", "grid", "random", "star", "tree", "geometric"]
 

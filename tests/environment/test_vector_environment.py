@@ -7,12 +7,12 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.allocation import is_deterministic
 from camac_dra.environment.dynamics import repeated
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema.environment import EnvironmentConfig
 from tests.environment.comparison import assert_batches_match, assert_matches_reference
 from tests.environment.problems import CONSTANT, EVENTFUL, problem, random_actions, sections
 

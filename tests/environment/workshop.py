@@ -6,9 +6,9 @@ Arrays have the axes B parallel environments, N agents, R resources.
 import numpy as np
 from pydantic import Field
 
+from camac_dra.config.schema.base import Count, Section
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome
 from camac_dra.environment.heuristic import Heuristic
-from camac_dra.utils.schema.base import Count, Section
 
 
 class LastMinute(Heuristic):

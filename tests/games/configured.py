@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from camac_dra.utils.schema import Config
+from camac_dra.config.schema import Config
 
 
 def configured(kind: str, env_steps: int, **settings: Any) -> Config:

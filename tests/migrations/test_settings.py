@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
+from camac_dra.config.schema.catalog import settings
 from camac_dra.environment import Environment
 from camac_dra.migrations.settings import RENAMED_CHOICES, REPLACED, RETIRED, migrate
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.catalog import settings
+from camac_dra.utils.logger import warn_once
 
 
 def nested(path: str, value: Any) -> dict[str, Any]:

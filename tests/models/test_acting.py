@@ -8,6 +8,7 @@ import torch
 from gymnasium import spaces
 from torch import nn
 
+from camac_dra.config.schema import Config
 from camac_dra.models import (
     AttentionNetwork,
     CommunicationNetwork,
@@ -23,7 +24,6 @@ from camac_dra.models.factory import make_actor
 from camac_dra.models.scaling import RunningMoments
 from camac_dra.models.team import PolicyMapping
 from camac_dra.utils.errors import ActionError, ModelError
-from camac_dra.utils.schema import Config
 
 RNG = np.random.default_rng(0)
 STATE = RNG.normal(size=64).astype(np.float32)

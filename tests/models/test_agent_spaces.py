@@ -10,17 +10,17 @@ import torch
 from gymnasium import spaces
 from pettingzoo import ParallelEnv
 
-from camac_dra.environment.foreign import ForeignVectorEnvironment
-from camac_dra.environment.foreign.values import flatten_observation
+from camac_dra.config.config_loader import build_config
+from camac_dra.environment.third_party import ThirdPartyVectorEnvironment
+from camac_dra.environment.third_party.values import flatten_observation
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.factory import make_actor
 from camac_dra.models.spaces import describe_observation_space, describe_space, space_of
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithm import build_algorithm
 from camac_dra.training.algorithms.ppo import PPO
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ActionError, ModelError
-from camac_dra.utils.file_handler import json_bytes
+from camac_dra.utils.files import json_bytes
 from tests.training.test_networks_of_all_kinds import assert_learning_sees_what_sampling_saw
 
 UNIT = spaces.Box(0.0, 1.0, (2,))
@@ -82,7 +82,7 @@ class RandomObservationEnv(ParallelEnv):
 
 def policy_and_environment(observations, actions, **manifest):
     """Return a random policy (its mapping round-tripped through a manifest) and its environment."""
-    env = ForeignVectorEnvironment(lambda: RandomObservationEnv(observations, actions))
+    env = ThirdPartyVectorEnvironment(lambda: RandomObservationEnv(observations, actions))
     team = PolicyMapping.from_description(
         json.loads(json_bytes({**PolicyMapping.of(env).to_description(), **manifest}))
     )
@@ -152,7 +152,7 @@ class IntermittentAgentEnv(RandomObservationEnv):
 
 
 def make_intermittent_env(num_envs=1, seed=0):
-    return ForeignVectorEnvironment(
+    return ThirdPartyVectorEnvironment(
         lambda: IntermittentAgentEnv([UNIT] * 2, [UNIT] * 2), num_envs, seed, max_steps=10
     )
 
@@ -255,7 +255,7 @@ def test_act_uses_the_common_action_space_when_the_agents_own_space_is_unknown()
 def test_action_spaces_of_agents_are_compared_before_padding():
     teams = [
         PolicyMapping.of(
-            ForeignVectorEnvironment(
+            ThirdPartyVectorEnvironment(
                 lambda own=own: RandomObservationEnv([UNIT] * 2, [own, spaces.Discrete(5)])
             )
         )

@@ -25,7 +25,7 @@ from camac_dra.models import (
     load_model,
 )
 from camac_dra.models.files import read_model_file, write_model_file
-from camac_dra.utils import file_handler
+from camac_dra.utils import files
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelError, OutputError
 
 BOX = spaces.Box(-1.0, 2.0, (3,), np.float32)
@@ -241,7 +241,7 @@ def test_failed_save_keeps_the_previous_file(saved: Path, monkeypatch: pytest.Mo
     def full(*_: Any) -> None:
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr(file_handler.os, "fsync", full)
+    monkeypatch.setattr(files.os, "fsync", full)
     with pytest.raises(OutputError, match="disk is full"):
         QNetwork(6, 4).save(saved)
     assert saved.read_bytes() == before

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from camac_dra.config.config_loader import as_yaml, build_config
 from camac_dra.models import checkpoint_config
-from camac_dra.utils.config.config_loader import as_yaml, build_config
 
 OPTIONS = "environment.factory_options"
 STORED = {"config": {"load": 1, "split": "train"}}

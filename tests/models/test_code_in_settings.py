@@ -5,11 +5,11 @@ from typing import Any
 
 import pytest
 
-from camac_dra.utils.config.code_settings import find_code_settings
-from camac_dra.utils.config.config_loader import build_config
+from camac_dra.config.code_settings import find_code_settings
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
+from camac_dra.config.schema.catalog import Node, inlined_schema
 from camac_dra.utils.imports import CODE_SETTINGS
-from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.catalog import Node, inlined_schema
 
 # String settings that are never imported. Add a new setting here only if it is never imported either.
 TRACE = ("demand", "price", "capacity", "start", "end")

@@ -5,13 +5,13 @@ import pytest
 import torch
 from gymnasium import spaces
 
+from camac_dra.config.schema import Config
 from camac_dra.models import CommunicationNetwork
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.deciding import Heard
 from camac_dra.models.factory import make_actor
 from camac_dra.models.team import PolicyMapping
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema import Config
 
 F = 6
 C = 3

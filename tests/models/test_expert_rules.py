@@ -5,10 +5,10 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment.scenarios.best_response import congestion_toll, damped_choice
 from camac_dra.models.heuristics import HEURISTICS, heuristics_of, make_heuristic
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.utils.config.config_loader import build_config
 from tests.environment.problems import problem
 from tests.models.test_heuristics import reset_env
 

@@ -13,7 +13,8 @@ import pytest
 import torch
 from gymnasium import spaces
 
-from camac_dra.environment.foreign.pictures import Picture
+from camac_dra.config.config_loader import build_config
+from camac_dra.environment.third_party.pictures import Picture
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models import BaseModel, load_policy
 from camac_dra.models.checkpoints import Checkpoint, write_checkpoint
@@ -22,7 +23,6 @@ from camac_dra.models.factory import make_actor
 from camac_dra.models.team import PolicyMapping
 from camac_dra.run import main
 from camac_dra.training.evaluation.tasks import task_for
-from camac_dra.utils.config.config_loader import build_config
 from tests.environment.drifters import DRIFTERS
 from tests.models.test_agent_spaces import RandomObservationEnv
 

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.allocation.market import PRICES
 from camac_dra.environment.dynamics.queue_plan import Outlook, Planner
 from camac_dra.environment.oracle import record_episodes, solve_oracle
@@ -29,7 +30,6 @@ from camac_dra.models.heuristics.rules import (
     RandomRequests,
     TunedAIMD,
 )
-from camac_dra.utils.schema.environment import EnvironmentConfig
 from tests.environment.problems import CONSTANT, EVENTFUL, problem, sections
 
 SEED = 5

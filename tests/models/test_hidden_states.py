@@ -8,11 +8,12 @@ import torch
 from gymnasium import spaces
 from pettingzoo import ParallelEnv
 
+from camac_dra.config.config_loader import as_yaml, build_config
 from camac_dra.coordination.plant import SimulatedPlant
 from camac_dra.deployment.runtime.deployment import Deployment
 from camac_dra.deployment.runtime.loop import Options
 from camac_dra.environment import Environment
-from camac_dra.environment.foreign import ForeignFactory
+from camac_dra.environment.third_party import ThirdPartyFactory
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models import load_policy
 from camac_dra.models.checkpoints import MANIFEST, Checkpoint, write_checkpoint
@@ -20,8 +21,7 @@ from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.training.algorithm import build_algorithm
 from camac_dra.training.algorithms.ppo import compute_targets
 from camac_dra.training.environments import vector_factory
-from camac_dra.training.evaluation.third_party.foreign import run_policy
-from camac_dra.utils.config.config_loader import as_yaml, build_config
+from camac_dra.training.evaluation.third_party.comparison import run_policy
 from tests.deployment.test_third_party import ThreadFleet, deployed, make_config, make_policy
 from tests.models.drawn_environment import EPISODES, Jobs
 from tests.training.test_networks_of_all_kinds import assert_learning_sees_what_sampling_saw
@@ -78,7 +78,7 @@ def test_own_trainer_learns_to_remember_while_waiting():
     algorithm = build_algorithm(config, vector_factory(config))
     for _ in range(40):
         algorithm.train()
-    returns = run_policy(algorithm.joint_policy(), ForeignFactory.of(config.environment), 16, 0).returns
+    returns = run_policy(algorithm.joint_policy(), ThirdPartyFactory.of(config.environment), 16, 0).returns
     assert returns.sum(1).mean() == 4.0
 
 

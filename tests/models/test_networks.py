@@ -7,14 +7,14 @@ import torch
 from gymnasium import spaces
 from torch.nn.functional import elu
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 from camac_dra.models.factory import make_actor, warn_unused_settings
 from camac_dra.models.layers import MLP
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.ppo import PPO, ActorCritic
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
-from camac_dra.utils.schema import Config
+from camac_dra.utils.logger import warn_once
 from tests.training.custom_model import CustomModel
 
 

@@ -12,6 +12,7 @@ import pytest
 import torch
 from gymnasium import spaces
 
+from camac_dra.config.config_loader import as_yaml, build_config
 from camac_dra.environment import VectorEnvironment
 from camac_dra.models import AttentionNetwork, BaseModel, DQNAgent, PolicyNetwork, load_model, load_policy
 from camac_dra.models.acting import JointPolicy
@@ -20,7 +21,6 @@ from camac_dra.models.policy_loading import RecordedPolicy, saved_config
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import learner_class
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelError
 
 Saver = Callable[..., Path]

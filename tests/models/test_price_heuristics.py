@@ -6,6 +6,8 @@ from typing import Any
 import numpy as np
 import pytest
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 from camac_dra.environment.allocation.deadlines import max_waiting
 from camac_dra.environment.dynamics.queue_plan import best_plan
 from camac_dra.environment.oracle import record_episodes, solve_oracle
@@ -13,9 +15,7 @@ from camac_dra.models.heuristics import PRICE_HEURISTICS, make_heuristic
 from camac_dra.models.heuristics.history import History, price_cycle
 from camac_dra.models.heuristics.price_rules import CheapHours, PriceRank
 from camac_dra.training.evaluation.episodes import evaluate, reference_points
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema import Config
 from tests.forecasting import held_out_env
 from tests.priced import priced
 

@@ -5,10 +5,10 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from camac_dra.config.schema import Config
 from camac_dra.models.heuristics.history import History
 from camac_dra.models.heuristics.price_rules import PriceRank
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.utils.schema import Config
 from tests.priced import priced
 
 PRICES = np.random.default_rng(0).uniform(1.0, 3.0, 96)  # two days of training, and two held out

@@ -13,7 +13,8 @@ import pytest
 import torch
 from ray.rllib.algorithms.ppo import PPOConfig
 
-from camac_dra.environment.foreign import ForeignFactory
+from camac_dra.config.config_loader import as_yaml, build_config
+from camac_dra.environment.third_party import ThirdPartyFactory
 from camac_dra.models import load_policy
 from camac_dra.models.checkpoints import Checkpoint, write_checkpoint
 from camac_dra.models.export.files import export_policy, onnxruntime
@@ -23,9 +24,8 @@ from camac_dra.rllib import PPOArrays, network_spec, save_policies
 from camac_dra.training.algorithm import build_algorithm
 from camac_dra.training.algorithms.ppo import PPO
 from camac_dra.training.environments import vector_factory
-from camac_dra.training.evaluation.third_party.foreign import run_policy
+from camac_dra.training.evaluation.third_party.comparison import run_policy
 from camac_dra.training.experiment import Experiment
-from camac_dra.utils.config.config_loader import as_yaml, build_config
 from tests.deployment.test_third_party import deployed
 from tests.models.drawn_environment import ACTIONS, AGENTS, EPISODES, OBSERVATIONS, Jobs, OwnNetwork
 from tests.training.test_networks_of_all_kinds import assert_learning_sees_what_sampling_saw
@@ -133,7 +133,7 @@ def assert_stored_routes_agree(checkpoint: Path, folder: Path):
     with deployed(config, policy, folder) as deployment:
         deployment.run(4 * FRAGMENT, lambda: False)
     assert_replays(loaded)
-    run_policy(policy, ForeignFactory.of(config.environment), 4, 0)
+    run_policy(policy, ThirdPartyFactory.of(config.environment), 4, 0)
     return assert_replays(loaded)
 
 

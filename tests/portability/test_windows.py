@@ -14,22 +14,22 @@ import pyarrow.compute as pc
 import pytest
 from pyarrow import parquet
 
+from camac_dra.apps.plants import CgroupPlant, clean
+from camac_dra.apps.plants.guard import Guard
+from camac_dra.config.command_line import module_command
 from camac_dra.coordination import MessageBus
-from camac_dra.deployment.plants import CgroupPlant, clean
-from camac_dra.deployment.plants.guard import Guard
 from camac_dra.tables.io.formats import from_parquet
-from camac_dra.utils import file_handler, shell
-from camac_dra.utils.command_line import module_command
+from camac_dra.utils import files, shell
 from camac_dra.utils.errors import ConfigurationError, OutputError, PlantError
-from camac_dra.utils.file_handler import atomic_directory, atomic_write_text, writable_directory
+from camac_dra.utils.files import atomic_directory, atomic_write_text, writable_directory
 from camac_dra.utils.streams import TolerantStream
 from tests.coordination.small_plants import problem
 from tests.real_kubernetes import eventually
 
 GUARDED = """
 import os, shutil, signal, sys
-from camac_dra.deployment.plants.guard import Guard
-from tests.deployment.plant_day import children_of
+from camac_dra.apps.plants.guard import Guard
+from tests.apps.plants.plant_day import children_of
 
 def refuse_other_programs(event, arguments):
     assert event != "subprocess.Popen" or arguments[0] == sys.executable, arguments
@@ -96,7 +96,7 @@ def test_failed_overwrite_keeps_the_contents_of_a_file_open_in_another_program(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     atomic_write_text(tmp_path / "file", "old")
-    monkeypatch.setattr(file_handler, "OPEN_SECONDS", 0.1)
+    monkeypatch.setattr(files, "OPEN_SECONDS", 0.1)
     make_os_call_fail(monkeypatch, "replace", float("inf"))
     with pytest.raises(OutputError, match="file: cannot be written, another program has it open"):
         atomic_write_text(tmp_path / "file", "new")

@@ -12,14 +12,14 @@ from typing import Any
 
 import numpy as np
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import EnvironmentConfig
 from camac_dra.environment import VectorEnvironment
 from camac_dra.environment.scenarios.job_shop import features as job_shop_features
 from camac_dra.environment.scenarios.job_shop.order_book import features as order_book_features
 from camac_dra.models import load_policy
 from camac_dra.models.heuristics import heuristics_of
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.schema import EnvironmentConfig
 
 SHOPS = ("random", "random_uncertain", "orders", "orders_uncertain")
 SIGMA = 0.3  # of the uncertain times

@@ -9,11 +9,11 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from camac_dra.config.config_file import parse_yaml
+from camac_dra.config.config_loader import ConfigLoader, as_dict, as_yaml, build_config
+from camac_dra.config.schema import Config
 from camac_dra.environment import Environment
-from camac_dra.utils.config.config_file import parse_yaml
-from camac_dra.utils.config.config_loader import ConfigLoader, as_dict, as_yaml, build_config
-from camac_dra.utils.config.validation import warn_once
-from camac_dra.utils.schema import Config
+from camac_dra.utils.logger import warn_once
 
 HERE = Path(__file__).parent / "configurations-05a069e"
 FILES = sorted(HERE.rglob("*.yaml"))

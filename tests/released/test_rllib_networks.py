@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 import torch
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.models.checkpoints import find_checkpoint, read_checkpoint
 from camac_dra.run import main
 from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.persistence.storage import stored
-from camac_dra.utils.config.config_loader import build_config
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::DeprecationWarning")]  # RLlib's own
 STORED = Path(__file__).parent / "stored-b4bb84f" / "runs" / "rllib_pictures"

@@ -8,9 +8,9 @@ import json
 import tempfile
 from pathlib import Path
 
+from camac_dra.config.config_file import read_config_file
+from camac_dra.config.config_loader import SHIPPED, build_config
 from camac_dra.training.persistence.storage import stored
-from camac_dra.utils.config.config_file import read_config_file
-from camac_dra.utils.config.config_loader import SHIPPED, build_config
 
 RELEASED = Path(__file__).with_name("run_names.json")
 TALKING_SHOP = {

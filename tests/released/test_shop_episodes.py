@@ -10,9 +10,9 @@ from typing import Any
 import numpy as np
 import pytest
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment import VectorEnvironment
 from camac_dra.models.heuristics import heuristics_of
-from camac_dra.utils.config.config_loader import build_config
 
 STORED = Path(__file__).with_name("stored-b4bb84f")
 ORDERS = str(STORED / "shops" / "orders.csv")

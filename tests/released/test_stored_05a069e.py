@@ -13,17 +13,17 @@ import numpy as np
 import pytest
 import torch
 
+from camac_dra.config.config_file import parse_yaml
 from camac_dra.environment import Environment, VectorEnvironment
 from camac_dra.models import DQNAgent, PolicyNetwork, load_model, load_policy
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.checkpoints import checkpoints_in, read_checkpoint
 from camac_dra.models.policy_loading import load_policy_for
+from camac_dra.reporting.progress import Display
 from camac_dra.run import main
 from camac_dra.training import Trainer
 from camac_dra.training.experiment import Experiment, SessionOptions
-from camac_dra.utils.config.config_file import parse_yaml
 from camac_dra.utils.errors import CheckpointError
-from camac_dra.utils.reporting.progress import Display
 
 HERE = Path(__file__).parent / "stored-05a069e"
 COPIES, SEED = 2, 7

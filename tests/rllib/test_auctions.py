@@ -10,6 +10,7 @@ from ray.rllib.core.columns import Columns
 from ray.rllib.policy.sample_batch import MultiAgentBatch, SampleBatch
 from torch import nn
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.models import BaseModel, load_policy
 from camac_dra.rllib import (
     ConflictResolution,
@@ -37,7 +38,6 @@ from camac_dra.rllib.minibatches import minibatches
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.starting_weights import with_starting_weights
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")  # RLlib's own

@@ -13,6 +13,7 @@ from gymnasium import spaces
 from ray.rllib.core.columns import Columns
 from ray.rllib.env.multi_agent_env import MultiAgentEnv
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.models.scaling import RunningMoments
 from camac_dra.rllib import ObservationScaling, PPOArrays, network_spec
 from camac_dra.rllib.arrays import ArraysToBatch, ArraysToSequences
@@ -21,9 +22,8 @@ from camac_dra.rllib.episodes import JOINT
 from camac_dra.rllib.run_config import algorithm_config
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.experiment import Experiment, SessionOptions
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
+from camac_dra.utils.logger import warn_once
 from tests.rllib.small import small
 from tests.rllib.test_modules import build_module
 

@@ -36,8 +36,8 @@ from camac_dra.rllib import (
     network_spec,
     save_policies,
 )
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.logger import warn_once
 from tests.rllib.differential import (
     ENCODER,
     LENGTH,

@@ -14,7 +14,7 @@ from ray.rllib.core.rl_module.rl_module import RLModuleSpec
 from ray.rllib.env.multi_agent_env import MultiAgentEnv
 from ray.rllib.env.multi_agent_env_runner import MultiAgentEnvRunner
 
-from camac_dra.environment import ForeignVectorEnvironment, VectorEnvironment
+from camac_dra.environment import ThirdPartyVectorEnvironment, VectorEnvironment
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.rllib import ConflictResolution, ObservationScaling, RLlibEnvironment, network_spec
 from camac_dra.rllib.env_runner import ArrayEnvRunner
@@ -77,8 +77,8 @@ class Masked:
     """A third-party environment with invalid actions."""
 
     @staticmethod
-    def vectorized(config: dict[str, Any], num_envs: int, seed: int) -> ForeignVectorEnvironment:
-        return ForeignVectorEnvironment(Forbidding, num_envs, seed)
+    def vectorized(config: dict[str, Any], num_envs: int, seed: int) -> ThirdPartyVectorEnvironment:
+        return ThirdPartyVectorEnvironment(Forbidding, num_envs, seed)
 
 
 @pytest.mark.slow

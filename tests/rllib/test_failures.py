@@ -4,20 +4,20 @@ from typing import Any
 
 import pytest
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.rllib.runs import RLlibTraining
 from camac_dra.training.environments import check_training_setup
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 
 pytestmark = [
     pytest.mark.filterwarnings("ignore:.*Overriding environment rllib-multi-agent-env"),
     pytest.mark.filterwarnings("ignore::DeprecationWarning"),  # RLlib's own
 ]
-FOREIGN = {"factory": "tests.training.foreign_environments.Strict", "factory_options": {"spoiled": 2}}
+THIRD_PARTY = {"factory": "tests.training.foreign_environments.Strict", "factory_options": {"spoiled": 2}}
 BUILT_IN = {"num_agents": 2, "dynamics": {"kind": "tests.environment.spoiled.Spoiled"}}
 
 
-@pytest.mark.parametrize(("algorithm", "environment"), [("APPO", FOREIGN), ("DQN", BUILT_IN)])
+@pytest.mark.parametrize(("algorithm", "environment"), [("APPO", THIRD_PARTY), ("DQN", BUILT_IN)])
 def test_non_finite_environment_value_stops_training(
     algorithm: str, environment: dict[str, Any], ray_cluster: Any
 ) -> None:

@@ -5,11 +5,11 @@ import time
 import pytest
 from ray.rllib.core.learner.torch import torch_learner
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.evaluation.comparison import validate
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.training_loop import Status
-from camac_dra.utils.config.config_loader import build_config
 from tests.simulated_cuda import CUDA
 from tests.training.test_gpu import CONTINUOUS, GRAPH, QUEUES, SMALL
 

@@ -5,6 +5,7 @@ import pytest
 import torch
 from ray.rllib.callbacks.callbacks import RLlibCallback
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment.allocation.serving import highest_bid
 from camac_dra.environment.scenarios.job_shop.dynamics import JobShop
 from camac_dra.environment.scenarios.job_shop.listed_auctions import can_list_bids
@@ -12,7 +13,6 @@ from camac_dra.environment.scenarios.job_shop.order_book.dynamics import OrderBo
 from camac_dra.environment.vector_environment import UnobservedEnvironment, VectorEnvironment
 from camac_dra.rllib import PPOAuctions, RLlibEnvironment, auction_runner, network_spec, policies
 from camac_dra.rllib.auction_runner import AuctionEnvRunner
-from camac_dra.utils.config.config_loader import build_config
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")  # RLlib's own
 OPTIONS = "environment.dynamics.options"

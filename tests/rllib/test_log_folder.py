@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 from ray.rllib.algorithms.algorithm import Algorithm
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.training.algorithm import make_algorithm
-from camac_dra.utils.config.config_loader import build_config
 from tests.rllib.small import PROBLEM, small
 
 pytestmark = [

@@ -38,7 +38,7 @@ algorithm = config.build_algo()
 result = algorithm.train()
 """,
     """
-from camac_dra.utils.cluster.ray_session import ray_session
+from camac_dra.cluster.ray_session import ray_session
 
 with ray_session(0, address="auto"):
     algorithm = config.build_algo()

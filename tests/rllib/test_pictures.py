@@ -15,10 +15,10 @@ from camac_dra.models import load_policy
 from camac_dra.rllib import ObservationScaling, PPOArrays, network_spec, save_policies
 from camac_dra.run import main
 from camac_dra.training.experiment import Experiment
-from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.logger import warn_once
 from tests.environment.other_apis import Lamps
 from tests.rllib.test_modules import build_module
-from tests.training.test_foreign_training import foreign
+from tests.training.test_third_party_training import third_party
 
 pytestmark = [
     pytest.mark.filterwarnings("ignore:.*Overriding environment rllib-multi-agent-env"),
@@ -71,7 +71,7 @@ def test_run_learns_from_pictures_and_resumes(critic: str, ray_cluster: Any, tmp
     settings = {"environment__factory_options": {"shape": PICTURES.shape}, "model__gamma": 0.0}
     settings |= {"training__trainer": "rllib", "training__critic": critic, "training__num_episodes": 64}
     with Experiment.start(
-        foreign(tmp_path, "tests.environment.other_apis.Lamps", 4, **settings)
+        third_party(tmp_path, "tests.environment.other_apis.Lamps", 4, **settings)
     ) as experiment:
         experiment.train()
         run = experiment.run.path

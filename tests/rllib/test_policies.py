@@ -20,13 +20,13 @@ from ray.rllib.core.rl_module.rl_module import RLModuleSpec
 from ray.rllib.env.multi_agent_env_runner import MultiAgentEnvRunner
 from ray.tune import register_env
 
+from camac_dra.config.config_loader import import_callable
 from camac_dra.environment import VectorEnvironment
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.models import load_policy
 from camac_dra.rllib import ObservationScaling, RLlibEnvironment, network_spec, save_policies
 from camac_dra.rllib.module_parts import NETWORK
 from camac_dra.rllib.modules import NetworkModule
-from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.errors import ConfigurationError
 from tests.rllib.small import Wide, small
 

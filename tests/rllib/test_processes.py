@@ -16,13 +16,13 @@ import ray
 import torch
 from ray.exceptions import RayActorError
 
+from camac_dra.cluster import actor_watch
+from camac_dra.config.config_loader import build_config
 from camac_dra.models.checkpoints import find_checkpoint, read_checkpoint
 from camac_dra.rllib import processes, runs
 from camac_dra.run import main
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.training_loop import Status
-from camac_dra.utils.cluster import actor_watch
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ClusterError
 from tests.cluster.nodes import eventually
 from tests.conftest import RAY_CPUS

@@ -9,6 +9,7 @@ import pytest
 import torch
 from ray.rllib.core.columns import Columns
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.coordination.plant import SimulatedPlant
 from camac_dra.environment import VectorEnvironment
 from camac_dra.environment.allocation import get_mechanism
@@ -21,7 +22,6 @@ from camac_dra.rllib.distributions import Auction
 from camac_dra.rllib.episodes import LOWER_BIDS
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.evaluation.tasks import task_for
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 from tests.rllib.test_auctions import configured, shop
 from tests.training.test_score_metric import compared

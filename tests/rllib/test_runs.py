@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.models import load_policy
 from camac_dra.rllib.env_runner import ArrayEnvRunner
 from camac_dra.rllib.run_config import algorithm_config
@@ -16,7 +17,6 @@ from camac_dra.run import main
 from camac_dra.training.environments import check_training_setup
 from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.training_loop import Status
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 from tests.rllib.test_strict import training
 

@@ -9,6 +9,7 @@ import ray
 import torch
 from ray.rllib.core.rl_module.rl_module import RLModuleSpec
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment.dynamics_api import fit_run_to_data
 from camac_dra.rllib import on_env_runners, processes, runs
 from camac_dra.rllib.run_config import algorithm_config
@@ -18,7 +19,6 @@ from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.environments import check_training_setup
 from camac_dra.training.evaluation.comparison import validate
 from camac_dra.training.experiment import Experiment, SessionOptions
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
 from tests.cluster.nodes import eventually
 from tests.conftest import RAY_CPUS

@@ -5,12 +5,12 @@ from typing import Any
 
 import pytest
 
+from camac_dra.config.config_file import SHIPPED, read_config_file
+from camac_dra.config.config_loader import build_config, scenarios
 from camac_dra.run import main
 from camac_dra.training.experiment import Experiment
-from camac_dra.utils.config.config_file import SHIPPED, read_config_file
-from camac_dra.utils.config.config_loader import build_config, scenarios
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.logger import warn_once
 from tests.test_scenarios import FIELDS, SHORT
 
 pytestmark = [

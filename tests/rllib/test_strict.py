@@ -10,9 +10,9 @@ import pytest
 import ray
 import torch
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.rllib.strict import EnvRunnersDownError
 from camac_dra.training.algorithm import make_algorithm
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ClusterError, ConfigurationError, TrainingDivergedError
 from tests.rllib.small import Wide
 

@@ -20,8 +20,8 @@ from ray.rllib.examples.envs.classes.multi_agent.rock_paper_scissors import Rock
 from ray.tune import register_env
 
 import camac_dra
-from camac_dra.environment.foreign.placements import RESERVED
-from camac_dra.environment.foreign.spaces import CommonSpaces
+from camac_dra.environment.third_party.placements import RESERVED
+from camac_dra.environment.third_party.spaces import CommonSpaces
 from camac_dra.models import load_policy
 from camac_dra.rllib import (
     APPOArrays,

@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
+from camac_dra.cluster.work_time import WorkClock, WorkTime, waiting_share
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.experiment import Experiment
-from camac_dra.utils.cluster.work_time import WorkClock, WorkTime, waiting_share
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.schema import Config
 from tests.training.foreign_environments import Signals
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")  # RLlib's own

@@ -9,8 +9,10 @@ from pathlib import Path
 import pandas as pd
 import pytest
 
-from camac_dra.tables import Columns, read_demand, read_table
+from camac_dra.apps.planning.demand.reading import read_demand
+from camac_dra.tables.options import Columns
 from camac_dra.tables.strict_csv import Trace
+from camac_dra.tables.table import read_table
 from camac_dra.utils import DataLoader
 from camac_dra.utils.errors import TraceError
 from tests.tables.test_workbook import a_workbook
@@ -115,7 +117,7 @@ def test_readers_agree_and_misread_no_number_silently(
     signs = str.maketrans({".": point, ",": rng.choice([group, group, "", " "])})
     cells = [f"{value:,}".translate(signs) for value in values]
     other = rng.sample(["x", "", f"a{separator}b", "two\nlines", '5" disk', f"0{point}5"], 2)
-    for module in ("utils.tabular.text", "tables.io.files"):  # the first chunk must hold the first rows
+    for module in ("tables.text.text", "tables.io.files"):  # the first chunk must hold the first rows
         monkeypatch.setattr(f"camac_dra.{module}._CHUNK", rng.randrange(200, 900))
 
     found = readings(write(tmp_path / "table.csv", separator, cells, other), caplog)

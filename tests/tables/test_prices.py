@@ -8,11 +8,11 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from camac_dra.tables import Demand
-from camac_dra.tables.prices.alignment import Prices, align_prices
+from camac_dra.apps.planning.demand.prices import Prices, align_prices
+from camac_dra.apps.planning.demand.series import Demand
+from camac_dra.apps.planning.demand.time_zones import demand_zone
 from camac_dra.tables.prices.options import PriceOptions
 from camac_dra.tables.prices.reading import read_prices
-from camac_dra.tables.prices.time_zones import demand_zone
 from camac_dra.utils.errors import TraceError
 
 FRIDAY = "2024-03-01"

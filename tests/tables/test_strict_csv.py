@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
+from camac_dra.config.schema.traces import SessionsConfig
 from camac_dra.environment.scenarios.cloud_workload import Workload
 from camac_dra.environment.scenarios.edge import read_map
 from camac_dra.environment.scenarios.iot import read_links
 from camac_dra.environment.scenarios.smart_grid.session_table import read_sessions
 from camac_dra.tables.strict_csv import Trace
 from camac_dra.utils.errors import TraceError
-from camac_dra.utils.schema.traces import SessionsConfig
 
 SESSIONS = "station_id,arrival,departure,amount\na,2024-03-01T08:00Z,2024-03-01T09:00Z,7\n"
 PODS = "cpu_milli,memory_mib,num_gpu,gpu_milli\n4000,2048,1,1000\n"
@@ -87,7 +87,7 @@ def test_invalid_columns_units_and_times_are_rejected_with_the_line_number(
 def test_chunked_reading_keeps_values_and_line_numbers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("camac_dra.utils.tabular.text._CHUNK", 30)
+    monkeypatch.setattr("camac_dra.tables.text.text._CHUNK", 30)
     rows = [
         "when,who,much",
         "2024-03-01T08:00+01:00,b,1",
@@ -121,7 +121,7 @@ def peak_bytes():
 GROWTH = """
 import sys
 from camac_dra.tables import strict_csv
-from camac_dra.utils.tabular import text
+from camac_dra.tables.text import text
 
 def peak(path):
     text._CHUNK = 2**17
@@ -149,8 +149,8 @@ REPLAY = """
 import sys
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import make_dynamics
-from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.tabular import text
+from camac_dra.config.schema.environment import EnvironmentConfig
+from camac_dra.tables.text import text
 
 def peak(path):
     text._CHUNK = 2**17

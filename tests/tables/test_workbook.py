@@ -10,7 +10,8 @@ from xml.sax.saxutils import escape
 import numpy as np
 import pytest
 
-from camac_dra.tables import Columns, read_demand
+from camac_dra.apps.planning.demand.reading import read_demand
+from camac_dra.tables.options import Columns
 from camac_dra.utils.errors import TraceError
 
 MAIN = 'xmlns="http://schemas.openxmlformats.org/spreadsheetml/2006/main"'
@@ -90,7 +91,7 @@ def test_sheets_are_read_by_name(tmp_path: Path) -> None:
 
 
 def test_legacy_xls_file_is_read() -> None:
-    demand = read_demand(Path(__file__).parent / "samples" / "sites.xls")
+    demand = read_demand(Path(__file__).parents[1] / "apps/planning/demand/samples" / "sites.xls")
     assert (demand.agents, demand.times[-1]) == (["north", "south"], "2024-03-01T23:00:00")
     assert demand.amounts[:2, :, 0].tolist() == [[0.5, 3.5], [7.5, 0.5]]
 

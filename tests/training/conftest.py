@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.schema import Config
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 
 EPISODES = 24  # 6 iterations of 4 episodes each
 

@@ -8,8 +8,8 @@ import numpy as np
 from gymnasium import spaces
 from ray.rllib.env.multi_agent_env import MultiAgentEnv
 
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.schema import Config
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 
 JOBS = 4
 STEPS = JOBS + 1

@@ -8,10 +8,10 @@ import numpy as np
 import torch
 from gymnasium import spaces
 
+from camac_dra.config.schema import Config
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithm import ArrayAlgorithm, build_algorithm
 from camac_dra.training.algorithms.learner import Learner, learner_class
-from camac_dra.utils.schema import Config
 from tests.games.configured import configured
 from tests.training.toy_environment import ToyVectorEnvironment
 

@@ -9,11 +9,11 @@ from typing import Any
 import torch
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
+from camac_dra.config.schema import Config
 from camac_dra.models.checkpoints import read_checkpoint
+from camac_dra.reporting.progress import Display
 from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.training_loop import Status
-from camac_dra.utils.reporting.progress import Display
-from camac_dra.utils.schema import Config
 
 ITERATIONS = 6  # of 4 episodes each
 # Overrides of the configuration `test`, for tests that ignore the quality of learning.

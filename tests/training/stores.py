@@ -4,7 +4,7 @@ import numpy as np
 from gymnasium import spaces
 from pettingzoo import ParallelEnv
 
-from camac_dra.utils.config.config_loader import build_config
+from camac_dra.config.config_loader import build_config
 
 DAYS = 5
 

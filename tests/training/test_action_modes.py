@@ -11,20 +11,20 @@ import torch
 from gymnasium import spaces
 from pettingzoo import ParallelEnv
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment import Environment
-from camac_dra.environment.foreign import ForeignFactory
+from camac_dra.environment.third_party import ThirdPartyFactory
 from camac_dra.models import JointPolicy, PolicyNetwork, load_policy
 from camac_dra.models.checkpoints import MANIFEST, find_checkpoint, read_manifest
 from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.models.team import PolicyMapping
+from camac_dra.reporting.progress import Display
 from camac_dra.run import main
 from camac_dra.training import Trainer
 from camac_dra.training.evaluation.comparison import validate
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.training.evaluation.third_party.foreign import run_policy
-from camac_dra.utils.config.config_loader import build_config
+from camac_dra.training.evaluation.third_party.comparison import run_policy
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
-from camac_dra.utils.reporting.progress import Display
 from tests.training.small_runs import ITERATIONS, metrics_of, train
 
 SENDERS = [f"sender_{index}" for index in range(4)]
@@ -150,7 +150,7 @@ def test_unseeded_policies_sample_independently(run):
 @pytest.mark.slow
 def test_sampled_actions_differ_between_batches_of_episodes(run):
     policy = load_policy(run)
-    returns = run_policy(policy, ForeignFactory.of(policy.config.environment), 64, 0).reward
+    returns = run_policy(policy, ThirdPartyFactory.of(policy.config.environment), 64, 0).reward
     assert returns[:32].tolist() != returns[32:].tolist()
 
 

@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment import VectorEnvironment
 from camac_dra.training.algorithms.ppo import generalized_advantages
-from camac_dra.utils.config.config_loader import build_config
 
 
 def reference_advantages(rewards, values, final_values, terminated, done, active, gamma, gae_lambda):

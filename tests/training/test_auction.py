@@ -6,15 +6,15 @@ import numpy as np
 import pytest
 import torch
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, World
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithm import ArrayAlgorithm, build_algorithm
 from camac_dra.training.algorithms.auction import Auction
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import CapabilityError
-from camac_dra.utils.schema import Config
 
 AGENTS = 4
 STEPS = 10

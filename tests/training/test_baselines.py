@@ -12,6 +12,9 @@ import psutil
 import pytest
 
 import camac_dra
+from camac_dra.config import requirements
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import HEURISTICS
 from camac_dra.models.heuristics.rules import Greedy
@@ -24,10 +27,7 @@ from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.evaluation.tasks import baseline_results, baselines, task_for
 from camac_dra.training.evaluation.tasks.baseline_results import BaselineResults, baseline_result
 from camac_dra.training.evaluation.tasks.baselines import baselines_in_background
-from camac_dra.utils.config import requirements
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import OutOfTimeError
-from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import time_limit
 
 NAMES = ["random", "greedy_agreed", "myopic"]
@@ -274,7 +274,7 @@ def test_process_loads_no_torch_and_ends_when_its_parent_is_killed(root: Path) -
 import sys, time
 from camac_dra.training.evaluation.background.baseline_process import BaselineProcess, BaselineJob
 from camac_dra.training.evaluation.tasks.baselines import select_heuristics
-from camac_dra.utils.config.config_loader import build_config
+from camac_dra.config.config_loader import build_config
 config = build_config(None, {"training.evaluation_episodes": 100, "training.evaluation_time_limit": 1e6})
 assert select_heuristics(config) and not select_heuristics(build_config("tictactoe"))
 assert "torch" not in sys.modules, "the baselines must start before torch loads"

@@ -12,6 +12,7 @@ from typing import Any
 import pandas as pd
 import pytest
 
+from camac_dra.config.config_loader import as_yaml
 from camac_dra.run import main
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.persistence.run_directory import lock_directory
@@ -19,7 +20,6 @@ from camac_dra.training.studies import benchmark
 from camac_dra.training.studies.benchmark import OWN, RULES, Run, execute_runs, grid, make_loggers
 from camac_dra.training.studies.benchmark_report import BenchmarkResults
 from camac_dra.training.training_loop import Status
-from camac_dra.utils.config.config_loader import as_yaml
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, OutputError
 from tests.training.small_runs import as_options
 

@@ -10,6 +10,9 @@ from typing import Any
 
 import pytest
 
+from camac_dra.config.config_loader import as_yaml, build_config
+from camac_dra.config.data_files import code_digests, input_digests, option_digests
+from camac_dra.config.schema import Config
 from camac_dra.models.checkpoints import checkpoints_in, read_manifest
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.persistence.inputs import OutputWatch, changed_inputs, check_same_inputs
@@ -17,12 +20,9 @@ from camac_dra.training.persistence.run_directory import read_sessions
 from camac_dra.training.persistence.storage import stored
 from camac_dra.training.studies import benchmark
 from camac_dra.training.training_loop import Status
-from camac_dra.utils.config.config_loader import as_yaml, build_config
-from camac_dra.utils.data_files import code_digests, input_digests, option_digests
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema import Config
 from tests.training.small_runs import SHORT_EPISODES, SignalAfter, metrics_of, resume, train
-from tests.training.test_foreign_training import foreign
+from tests.training.test_third_party_training import third_party
 
 FILES = {
     "wages/__init__.py": "",
@@ -75,7 +75,7 @@ def config(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Config]:
     for name, text in FILES.items():
         write(name, text)
     options = {"folders": ["data"], "log": "data/steps.log"}
-    yield foreign(tmp_path, "wages.game.Paid", environment__factory_options=options)
+    yield third_party(tmp_path, "wages.game.Paid", environment__factory_options=options)
     forget_modules()
 
 
@@ -187,7 +187,7 @@ def test_touching_a_data_file_does_not_make_it_an_output(config):
 
 
 def test_files_of_a_huge_folder_are_compared_by_size(config, monkeypatch):
-    monkeypatch.setattr("camac_dra.utils.data_files.MAX_COMPARED_BYTES", 2)
+    monkeypatch.setattr("camac_dra.config.data_files.MAX_COMPARED_BYTES", 2)
     assert option_digests(config)["data/base.txt"] == "3"
 
 

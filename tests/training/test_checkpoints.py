@@ -34,9 +34,9 @@ from camac_dra.models.checkpoints import (
 )
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.persistence.run_directory import CheckpointStore
-from camac_dra.utils import file_handler
+from camac_dra.utils import files
 from camac_dra.utils.errors import CheckpointError, OutputError, TrainingDivergedError
-from camac_dra.utils.file_handler import json_bytes
+from camac_dra.utils.files import json_bytes
 
 ENVIRONMENT = {"num_agents": 2, "num_resources": 1, "resource_limits": {"cpu": 10.0}}
 
@@ -245,7 +245,7 @@ def test_last_good_checkpoint_survives_a_disk_error(
     def fail(*arguments: object) -> None:
         raise OSError(code, os.strerror(code))
 
-    monkeypatch.setattr(file_handler.os, "fsync", fail)
+    monkeypatch.setattr(files.os, "fsync", fail)
     with pytest.raises(OutputError, match=message):
         store.save(make_checkpoint(2))
     monkeypatch.undo()
@@ -256,7 +256,7 @@ def test_interrupted_write_leaves_no_files(tmp_path: Path, monkeypatch: pytest.M
     def interrupt(*arguments: object) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(file_handler.os, "fsync", interrupt)
+    monkeypatch.setattr(files.os, "fsync", interrupt)
     with pytest.raises(KeyboardInterrupt, match=r"^$"):
         write_checkpoint(tmp_path / "iteration_000001", make_checkpoint())
     assert list(tmp_path.iterdir()) == []

@@ -5,6 +5,8 @@ from pathlib import Path
 import pytest
 from ray.rllib.env.env_context import EnvContext
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 from camac_dra.environment import VectorEnvironment
 from camac_dra.models.team import PolicyMapping
 from camac_dra.rllib.auction_runner import AuctionEnvRunner
@@ -13,8 +15,6 @@ from camac_dra.training.algorithms.ppo import PPO
 from camac_dra.training.environments import vector_factory
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.rollout.sampling import EnvRunner
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.schema import Config
 from tests.rllib.test_auctions import configured, shop
 from tests.training.small_runs import train
 

@@ -10,13 +10,13 @@ import pytest
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
 import camac_dra
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.validation import dumped
 from camac_dra.deployment.runtime.deploy import Request, deploy
 from camac_dra.deployment.runtime.loop import Options
-from camac_dra.environment.foreign import ForeignFactory
+from camac_dra.environment.third_party import ThirdPartyFactory
 from camac_dra.training.algorithm import make_algorithm
-from camac_dra.training.evaluation.third_party.foreign import run_baseline
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.config.validation import dumped
+from camac_dra.training.evaluation.third_party.comparison import run_baseline
 from camac_dra.utils.errors import CapabilityError, CheckpointError, ConfigurationError
 from examples import junction_team
 from examples.junction import BRAKE, DRIVE
@@ -30,7 +30,7 @@ def make_config(**settings):
 
 
 def make_env(num_envs=1, **settings):
-    env = ForeignFactory.of(make_config(**settings).environment)(num_envs, 0)
+    env = ThirdPartyFactory.of(make_config(**settings).environment)(num_envs, 0)
     env.reset()
     return env
 
@@ -123,7 +123,7 @@ def test_a_resolver_that_draws_from_a_global_generator_repeats_in_evaluation():
     def drawing(requests, capacity, groups):
         return requests * (np.arange(3)[:, None] == random.randrange(3))
 
-    factory = ForeignFactory.of(make_config(mechanism=drawing).environment)
+    factory = ThirdPartyFactory.of(make_config(mechanism=drawing).environment)
     first = run_baseline("crowd", crowd, factory, 3, 0).returns
     random.random()
     assert (run_baseline("crowd", crowd, factory, 3, 0).returns == first).all()
@@ -191,7 +191,7 @@ def test_agents_learn_from_the_actions_that_they_chose():
 
 def test_cars_that_claim_their_cells_crash_only_where_they_enter():
     settings = {"environment.claims": junction_team.claims, "environment.yield_action": BRAKE}
-    factory = ForeignFactory.of(build_config("examples/junction.yaml", settings).environment)
+    factory = ThirdPartyFactory.of(build_config("examples/junction.yaml", settings).environment)
 
     def reckless(env, observations):
         cells = [car.cell_after(0) for car in env.cars.values() if car.progress]

@@ -2,7 +2,7 @@
 
 import pytest
 
-from camac_dra.utils.cluster import nodes as cluster
+from camac_dra.cluster import nodes as cluster
 from camac_dra.utils.errors import ConfigurationError
 
 TOO_MANY = [{"CPU": 1.0}] * 500

@@ -6,12 +6,12 @@ import threading
 import pytest
 from rich.console import Console
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.models.heuristics import make_heuristic
+from camac_dra.reporting.progress import BarDisplay, Display
 from camac_dra.training.evaluation import progress
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.reporting.progress import BarDisplay, Display
 
 SMALL = {"environment.max_episode_length": 4, "training.evaluation_episodes": 1}
 

@@ -9,8 +9,10 @@ from unittest.mock import Mock
 import numpy as np
 import pytest
 
+from camac_dra.config.config_loader import as_yaml, build_config
 from camac_dra.models import load_policy
 from camac_dra.models.policy_loading import RecordedPolicy
+from camac_dra.reporting.progress import Display
 from camac_dra.run import main
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.environments import check_training_setup
@@ -24,12 +26,10 @@ from camac_dra.training.evaluation.third_party.competition import (
 from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.studies import benchmark, search
 from camac_dra.training.studies.benchmark_report import BenchmarkResults
-from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import ConfigurationError, ModelError
-from camac_dra.utils.reporting.progress import Display
 from tests.environment.other_apis import HERE
 from tests.training.small_runs import SignalAfter, assert_same_training, resume, train
-from tests.training.test_foreign_training import foreign
+from tests.training.test_third_party_training import third_party
 
 
 def competitive_metrics(*arguments):
@@ -37,7 +37,7 @@ def competitive_metrics(*arguments):
 
 
 def nim(folder, **settings):
-    return foreign(folder, f"{HERE}.Nim", 5, **settings)
+    return third_party(folder, f"{HERE}.Nim", 5, **settings)
 
 
 @pytest.mark.parametrize(
@@ -50,12 +50,12 @@ def nim(folder, **settings):
     ],
 )
 def test_sides_are_found_in_zero_sum_games_or_on_request(tmp_path, game, competitive, sides):
-    config = foreign(tmp_path, f"{HERE}.{game}", environment__competitive=competitive)
+    config = third_party(tmp_path, f"{HERE}.{game}", environment__competitive=competitive)
     assert list(find_sides(config.environment)) == sides
 
 
 def test_game_in_which_random_play_earns_nothing_is_not_competitive(tmp_path):
-    assert not find_sides(foreign(tmp_path, f"{HERE}.Nim", 1).environment)
+    assert not find_sides(third_party(tmp_path, f"{HERE}.Nim", 1).environment)
 
 
 class Scripted:

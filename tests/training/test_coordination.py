@@ -8,6 +8,8 @@ from typing import Any
 import numpy as np
 import pytest
 
+from camac_dra.config.config_loader import ConfigLoader, as_dict, build_config
+from camac_dra.config.schema import Config, CoordinationConfig, EnvironmentConfig, TrainingConfig
 from camac_dra.coordination.agreement import ProtocolAgreement
 from camac_dra.environment import Environment
 from camac_dra.environment.agreement import PerfectAgreement
@@ -19,9 +21,7 @@ from camac_dra.training.environments import vector_factory
 from camac_dra.training.evaluation.comparison import compare, held_out_measures
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.experiment import Experiment
-from camac_dra.utils.config.config_loader import ConfigLoader, as_dict, build_config
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema import Config, CoordinationConfig, EnvironmentConfig, TrainingConfig
 from tests.training.small_runs import SignalAfter, assert_same_training, resume, train
 
 CONSENSUS = {"coordination.protocol": "distributed_consensus", "coordination.objective": "weighted"}

@@ -2,11 +2,11 @@
 
 import pytest
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment import VectorEnvironment
 from camac_dra.environment.scenarios.job_shop.dynamics import JobShop
 from camac_dra.environment.score_metric import SHARED_METRICS
 from camac_dra.training.evaluation.tasks import task_for
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 
 METRICS = dict.fromkeys([*SHARED_METRICS, "score", "avg_reward", "gap", "tardiness", "own"], 1.0)

@@ -7,22 +7,22 @@ from typing import Any
 
 import pytest
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.deployment.runtime.deploy import Request, deploy
-from camac_dra.environment.foreign import ForeignFactory
+from camac_dra.environment.third_party import ThirdPartyFactory
+from camac_dra.reporting.progress import Display
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.evaluation.cut_off import CutOff
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.third_party import own_end
-from camac_dra.training.evaluation.third_party.foreign import run_policy
+from camac_dra.training.evaluation.third_party.comparison import run_policy
 from camac_dra.training.evaluation.third_party.random_play import RandomPolicy
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.training_loop import TrainingLoop
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.reporting.progress import Display
-from tests.environment.test_foreign_answers import Scripted
+from tests.environment.third_party.test_answers import Scripted
 from tests.training.gate import STEPS, gate_config
-from tests.training.test_foreign_training import foreign
+from tests.training.test_third_party_training import third_party
 
 
 def run(folder: Path, end: str, limit: int) -> tuple[dict, str, str]:
@@ -83,7 +83,7 @@ def test_an_endless_environment_gets_one_line(
 def test_an_own_end_at_the_limit_is_no_cut(path: str, options: dict, length: int) -> None:
     if not path.startswith("tests"):
         pytest.importorskip(path.partition(".")[0])
-    short, whole = (ForeignFactory(path, options, limit) for limit in (length - 1, length))
+    short, whole = (ThirdPartyFactory(path, options, limit) for limit in (length - 1, length))
     assert [run_policy(RandomPolicy(), each, 3, 0).num_cut_off for each in (short, whole)] == [3, 0]
     assert own_end.find_cut_off(short, 3, 3) == CutOff(3, 3, length - 1, True, length)
 
@@ -96,7 +96,7 @@ def test_the_search_for_an_own_end_takes_a_fixed_number_of_steps(
 ) -> None:
     for name, value in (("MORE_STEPS", more_steps), ("MORE_LENGTHS", more_lengths), ("_lengths", {})):
         monkeypatch.setattr(own_end, name, value)
-    factory = ForeignFactory("tests.training.gate.Gate", {"config": {"end": "terminated"}}, 1)
+    factory = ThirdPartyFactory("tests.training.gate.Gate", {"config": {"end": "terminated"}}, 1)
     assert own_end.find_cut_off(factory, 3, 3) == CutOff(3, 3, 1, length is not None, length)
 
 
@@ -117,7 +117,9 @@ class Paying(Scripted):
 def test_training_stops_if_all_episodes_are_cut_off_before_their_payoff(
     rewards: list[float], limit: int, is_refused: bool, tmp_path: Path
 ) -> None:
-    config = foreign(tmp_path, f"{__name__}.Paying", limit, environment__factory_options={"rewards": rewards})
+    config = third_party(
+        tmp_path, f"{__name__}.Paying", limit, environment__factory_options={"rewards": rewards}
+    )
     loop = TrainingLoop(config, make_algorithm(config), None, Display())
     refusal = pytest.raises(ConfigurationError, match=r"before its payoff\. .* take up to 3 steps")
     with refusal if is_refused else nullcontext():
@@ -127,12 +129,12 @@ def test_training_stops_if_all_episodes_are_cut_off_before_their_payoff(
 def test_a_turn_based_game_is_cut_off_only_before_its_end() -> None:
     pytest.importorskip("pettingzoo")
     game = "pettingzoo.make", {"env_type": "aec", "id": "classic/tictactoe-v3"}
-    short, whole = (run_policy(RandomPolicy(), ForeignFactory(*game, limit), 8, 0) for limit in (4, 9))
+    short, whole = (run_policy(RandomPolicy(), ThirdPartyFactory(*game, limit), 8, 0) for limit in (4, 9))
     assert (short.num_cut_off, whole.num_cut_off, whole.steps.max()) == (8, 0, 9)
 
 
 def test_spare_episodes_of_the_last_batch_do_not_count(tmp_path: Path) -> None:
-    factory = ForeignFactory.of(gate_config(tmp_path, environment__max_episode_length=1).environment)
+    factory = ThirdPartyFactory.of(gate_config(tmp_path, environment__max_episode_length=1).environment)
     assert run_policy(RandomPolicy(), factory, 33, 0).num_cut_off == 33
 
 

@@ -9,10 +9,13 @@ import numpy as np
 import pytest
 from rich.console import Console
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.agreement import Agreement
 from camac_dra.environment.oracle import record_episodes, solve_oracle
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import HEURISTICS
+from camac_dra.reporting.progress import render_as_text
 from camac_dra.training.evaluation.comparison import Comparison, compare
 from camac_dra.training.evaluation.episodes import (
     EvaluationResult,
@@ -21,10 +24,7 @@ from camac_dra.training.evaluation.episodes import (
     reference_points,
     summarise,
 )
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.reporting.progress import render_as_text
-from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.time_limit import time_limit
 from tests.environment.problems import problem
 

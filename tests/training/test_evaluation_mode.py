@@ -5,12 +5,12 @@ from pathlib import Path
 import pytest
 import torch
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.models.factory import make_actor, wrap_in_actor
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithm import ArrayAlgorithm
 from camac_dra.training.environments import vector_factory
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.logger import warn_once
 from tests.training.mode_dependent import LAYERS, ModeDependent
 from tests.training.small_algorithms import Make
 from tests.training.toy_environment import ToyVectorEnvironment

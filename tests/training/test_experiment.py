@@ -12,14 +12,15 @@ import numpy as np
 import pytest
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.checkpoints import read_checkpoint
 from camac_dra.training import training_loop
 from camac_dra.training.environments import check_training_setup
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.training_loop import Status
-from camac_dra.utils import file_handler
-from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils import files
 from camac_dra.utils.errors import (
     ConfigurationError,
     ModelError,
@@ -27,7 +28,6 @@ from camac_dra.utils.errors import (
     TopologyError,
     TrainingDivergedError,
 )
-from camac_dra.utils.schema import Config
 from tests.training.small_runs import (
     ITERATIONS,
     SignalAfter,
@@ -334,14 +334,14 @@ def test_full_disk_stops_the_run_and_keeps_the_last_checkpoint(
     tiny: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     experiment = Experiment.start(tiny(training__name="full"))
-    original = file_handler._sync
+    original = files._sync
 
     def fill(path: Path) -> None:
         if "iteration_000004" in str(path):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         original(path)
 
-    monkeypatch.setattr(file_handler, "_sync", fill)
+    monkeypatch.setattr(files, "_sync", fill)
     with (
         experiment,
         pytest.raises(OutputError, match=r"iteration_000004: cannot be written, the disk is full"),

@@ -8,6 +8,9 @@ import numpy as np
 import pytest
 import torch
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
+from camac_dra.config.schema.model import KNOWN_MODELS
 from camac_dra.environment import Environment
 from camac_dra.models import AttentionNetwork, DQNAgent, PolicyNetwork
 from camac_dra.models.base import BaseModel
@@ -17,9 +20,6 @@ from camac_dra.training.algorithms.learner import learner_class_for
 from camac_dra.training.evaluation.comparison import validate
 from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.training_loop import Status
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.model import KNOWN_MODELS
 from tests.environment.other_apis import HERE
 from tests.simulated_cuda import SimulatedCuda
 from tests.training.custom_model import CustomModel

@@ -7,6 +7,7 @@ import numpy as np
 import pytest
 
 from camac_dra.cli.data import with_data
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment import VectorEnvironment
 from camac_dra.environment.scenarios.cloud import Cloud
 from camac_dra.environment.scenarios.supply_chain import SupplyChain
@@ -14,8 +15,7 @@ from camac_dra.models.heuristics import make_heuristic
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
 from camac_dra.training.evaluation.held_out import audit_comparison
 from camac_dra.training.evaluation.tasks import task_for
-from camac_dra.training.evaluation.third_party.foreign import EpisodeReturns, ForeignComparison
-from camac_dra.utils.config.config_loader import build_config
+from camac_dra.training.evaluation.third_party.comparison import EpisodeReturns, ThirdPartyComparison
 
 OPTIONS = "environment.dynamics.options"
 EPISODES = "training.evaluation_episodes"
@@ -108,7 +108,7 @@ def test_a_third_party_environments_episodes_are_not_called_held_out():
     )
     rows = [EpisodeReturns(name, ["a"], np.ones((2, 1)), np.ones(2)) for name in ("trained", "random")]
     assert task.describe_comparison([]).endswith("20 test episodes")
-    assert "2 test episodes" in str(ForeignComparison(rows, 2, 0).table().title)
+    assert "2 test episodes" in str(ThirdPartyComparison(rows, 2, 0).table().title)
     assert list(task.audit().caveats(trained=True)) == []
 
 

@@ -18,7 +18,7 @@ from camac_dra.training.metrics import (
     policy_breakdown,
 )
 from camac_dra.utils.errors import CheckpointError
-from camac_dra.utils.file_handler import json_bytes
+from camac_dra.utils.files import json_bytes
 
 Numbers = st.floats(allow_nan=False, allow_infinity=False)
 

@@ -5,11 +5,11 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import heuristics_of
 from camac_dra.run import main
 from camac_dra.training.evaluation.comparison import compare
-from camac_dra.utils.config.config_loader import build_config
 
 
 def demand(folder: Path) -> None:

@@ -5,12 +5,12 @@ from pathlib import Path
 
 import pytest
 
+from camac_dra.config.config_loader import as_yaml
 from camac_dra.run import main
 from camac_dra.training.evaluation import comparison
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.resume_command import with_setting
 from camac_dra.training.training_loop import Status, TrainingLoop
-from camac_dra.utils.config.config_loader import as_yaml
 from tests.training.small_runs import metrics_of
 from tests.training.stores import stores
 

@@ -14,13 +14,13 @@ import torch
 from gymnasium import spaces
 from pettingzoo.utils.conversions import parallel_to_aec_wrapper
 
-from camac_dra.environment.foreign import ForeignFactory, ForeignVectorEnvironment
+from camac_dra.environment.third_party import ThirdPartyFactory, ThirdPartyVectorEnvironment
 from camac_dra.training.algorithm import make_algorithm
-from camac_dra.training.evaluation.third_party.foreign import compare_foreign, run_baseline
-from camac_dra.utils.config.validation import warn_once
+from camac_dra.training.evaluation.third_party.comparison import compare_third_party, run_baseline
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.logger import warn_once
 from tests.environment.other_apis import Lamps, Nim, Parallel
-from tests.training.test_foreign_training import foreign
+from tests.training.test_third_party_training import third_party
 
 MODULE_GENERATOR = np.random.default_rng()
 SHARED = {}
@@ -104,7 +104,7 @@ def gambler(env, observations):
 
 
 def lottery(seeding):
-    return foreign(
+    return third_party(
         Path("unused"),
         f"{__name__}.Lottery",
         2,
@@ -131,7 +131,7 @@ def test_all_rows_play_the_same_episodes_however_the_environment_seeds_itself(po
     )  # several batches
     problem = lottery(seeding).environment
     before = random.getstate()
-    trained, *others = compare_foreign(policy, problem, 4, 0).rows
+    trained, *others = compare_third_party(policy, problem, 4, 0).rows
     assert len(set(trained.reward)) == 4
     assert [row.reward.tolist() for row in others] == [trained.reward.tolist()] * 2
     assert random.getstate() == before
@@ -141,15 +141,15 @@ def test_all_rows_play_the_same_episodes_however_the_environment_seeds_itself(po
 @pytest.mark.parametrize("seeding", ["urandom", "urandom_later", "shared_state"])
 def test_episodes_that_cannot_be_repeated_are_reported(policy, caplog, seeding):
     warn_once.cache_clear()
-    compare_foreign(policy, lottery("reset").environment, 2, 0)
+    compare_third_party(policy, lottery("reset").environment, 2, 0)
     assert "different episodes" not in caplog.text
-    compare_foreign(policy, lottery(seeding).environment, 2, 0)
+    compare_third_party(policy, lottery(seeding).environment, 2, 0)
     assert "different episodes" in caplog.text
 
 
 @pytest.mark.parametrize("seeding", ["method", *IN_CONSTRUCTOR])
 def test_training_environments_differ_from_each_other_and_can_be_restored(seeding):
-    original, restored = (ForeignVectorEnvironment(partial(Lottery, seeding), 3) for _ in range(2))
+    original, restored = (ThirdPartyVectorEnvironment(partial(Lottery, seeding), 3) for _ in range(2))
     assert len(np.unique(original.reset())) == 3
     for _ in range(3):
         original.step(np.zeros((3, 2), int))
@@ -158,7 +158,7 @@ def test_training_environments_differ_from_each_other_and_can_be_restored(seedin
 
 
 def test_map_that_the_user_has_seeded_stays():
-    env = ForeignVectorEnvironment(partial(Lottery, "method"), 2)
+    env = ThirdPartyVectorEnvironment(partial(Lottery, "method"), 2)
     env.reset()
     assert [game.map for game in env.envs] == [3, 3]
 
@@ -170,7 +170,7 @@ def consume(settings):
 
 def test_environment_cannot_change_the_options():
     options = {"settings": {"games": [{"stones": 7}], "table": np.zeros(1)}}
-    env = ForeignFactory(f"{__name__}.consume", options)(2, 0)
+    env = ThirdPartyFactory(f"{__name__}.consume", options)(2, 0)
     assert [game.unwrapped.start for game in env.envs] == [7, 7]
     assert options == {"settings": {"games": [{"stones": 7}], "table": [0.0]}}
 
@@ -178,7 +178,7 @@ def test_environment_cannot_change_the_options():
 def test_factory_that_returns_one_object_is_rejected():
     game = Nim()
     with pytest.raises(ConfigurationError, match="same object"):
-        ForeignVectorEnvironment(lambda: game, 2)
+        ThirdPartyVectorEnvironment(lambda: game, 2)
 
 
 @pytest.mark.filterwarnings("ignore:The `infos` dictionary")
@@ -195,7 +195,7 @@ def test_replaced_instances_are_closed_first_and_freed_at_once():
         def close(self):
             events.append("close")
 
-    env = ForeignVectorEnvironment(
+    env = ThirdPartyVectorEnvironment(
         lambda: parallel_to_aec_wrapper(Watched()), 2, autoreset=False, isolated=True
     )
     env.reset()
@@ -238,7 +238,7 @@ def test_baseline_can_keep_and_change_what_it_receives():
         kept.append((observations["agent_0"], infos["agent_0"]["times"]))
         return dict.fromkeys(env.agents, 0)
 
-    result = run_baseline("careless", careless, ForeignFactory(f"{__name__}.Thrifty", {}, 3), 1, 0)
+    result = run_baseline("careless", careless, ThirdPartyFactory(f"{__name__}.Thrifty", {}, 3), 1, 0)
     assert result.returns.tolist() == [[6.0, 6.0]]
     assert [(array.item(), times) for array, times in kept] == [(0, []), (1, [1]), (2, [1, 2])]
 
@@ -254,6 +254,6 @@ def test_game_may_write_every_observation_into_one_array(simultaneous):
         return array
 
     game.observe = observe
-    env = ForeignVectorEnvironment(lambda: game, max_steps=1)
+    env = ThirdPartyVectorEnvironment(lambda: game, max_steps=1)
     env.reset()
     assert env.step(np.zeros((1, 2), int)).final_observations.tolist() == [[[0.0], [1.0]]]

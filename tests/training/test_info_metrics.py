@@ -10,20 +10,20 @@ from gymnasium import spaces
 from pettingzoo import ParallelEnv
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
-from camac_dra.environment.foreign import ForeignFactory
-from camac_dra.environment.foreign.info_metrics import InfoMetrics
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment.score_metric import ScoreMetric
+from camac_dra.environment.third_party import ThirdPartyFactory
+from camac_dra.environment.third_party.info_metrics import InfoMetrics
 from camac_dra.models.checkpoints import find_checkpoint, read_checkpoint
 from camac_dra.models.team import PolicyMapping
+from camac_dra.reporting.progress import render_as_text
 from camac_dra.run import main
 from camac_dra.training.evaluation.tasks import task_for
+from camac_dra.training.evaluation.third_party.comparison import RandomPolicy, run_baseline, run_policy
 from camac_dra.training.evaluation.third_party.competition import comparable_score, find_sides
-from camac_dra.training.evaluation.third_party.foreign import RandomPolicy, run_baseline, run_policy
-from camac_dra.training.evaluation.third_party.third_party_result import EpisodeReturns, ForeignComparison
+from camac_dra.training.evaluation.third_party.third_party_result import EpisodeReturns, ThirdPartyComparison
 from camac_dra.training.studies.benchmark import earned
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.reporting.progress import render_as_text
 
 STEPS = 4
 
@@ -128,7 +128,7 @@ def compared(reduction, **revenues):
         metrics.finish(0)
         values = {"x": metrics.by_agent[[0, 0], 0]}
         rows.append(EpisodeReturns(name, ["a", "b"], np.ones((2, 2)), np.ones(2), values, 0, metrics.seen))
-    return ForeignComparison(rows, 2, 0, score_metric=ScoreMetric("x", "max"))
+    return ThirdPartyComparison(rows, 2, 0, score_metric=ScoreMetric("x", "max"))
 
 
 def test_a_total_ranks_changing_teams_and_a_mean_over_them_does_not():
@@ -170,7 +170,7 @@ def test_a_value_must_be_one_number(value):
 
 
 def test_a_missing_key_is_an_error_in_the_first_episode_that_lists_the_others():
-    env = ForeignFactory(f"{__name__}.Junctions", metrics={"dealy": "last"})(1, 0)
+    env = ThirdPartyFactory(f"{__name__}.Junctions", metrics={"dealy": "last"})(1, 0)
     env.reset()
     for _ in range(STEPS - 1):
         env.step(np.zeros((1, 2), int))
@@ -179,7 +179,7 @@ def test_a_missing_key_is_an_error_in_the_first_episode_that_lists_the_others():
 
 
 def test_a_restored_episode_keeps_its_sums_and_the_next_starts_from_zero():
-    factory = ForeignFactory(f"{__name__}.Junctions", metrics={"delay": "sum", "steps": "last"})
+    factory = ThirdPartyFactory(f"{__name__}.Junctions", metrics={"delay": "sum", "steps": "last"})
     env, restored = factory(1, 0), factory(1, 1)
     actions = np.ones((1, 2), int)
     for each in (env, restored):
@@ -204,7 +204,7 @@ def noting_tictactoe():
 
 
 def test_a_turn_based_game_reports_every_players_last_infos():
-    factory = ForeignFactory(f"{__name__}.noting_tictactoe", metrics={"points": "last"})
+    factory = ThirdPartyFactory(f"{__name__}.noting_tictactoe", metrics={"points": "last"})
     episodes = run_policy(RandomPolicy(), factory, 3, 0)
     assert episodes.returns.any()
     np.testing.assert_array_equal(episodes.agent_metrics["points"], episodes.returns)
@@ -228,7 +228,7 @@ class Ticking(gymnasium.Env):
 
 def test_steps_in_which_nobody_acts_count():
     episodes = run_policy(
-        RandomPolicy(), ForeignFactory(f"{__name__}.Ticking", metrics={"cost": "sum"}), 1, 0
+        RandomPolicy(), ThirdPartyFactory(f"{__name__}.Ticking", metrics={"cost": "sum"}), 1, 0
     )
     assert episodes.metrics["cost"] == [21]
 
@@ -240,7 +240,7 @@ def homing(env, observations):
 def test_vmas_reports_each_world_up_to_its_own_end():
     pytest.importorskip("vmas")
     options = {"scenario": "navigation", "n_agents": 1, "collisions": False}
-    factory = ForeignFactory("vmas.make_env", options, 40, metrics={"pos_rew": "sum", "final_rew": "sum"})
+    factory = ThirdPartyFactory("vmas.make_env", options, 40, metrics={"pos_rew": "sum", "final_rew": "sum"})
     episodes = run_baseline("homing", homing, factory, 8, 0)
     assert len(set(episodes.steps)) > 1
     np.testing.assert_allclose(sum(episodes.metrics.values()), episodes.per_agent, atol=1e-5)
@@ -302,7 +302,7 @@ def test_each_side_of_a_game_has_its_own_metrics(tmp_path):
 
 
 def test_agents_named_by_numbers_share_a_policy_with_a_name():
-    env = ForeignFactory(f"{__name__}.Junctions", {"names": ["2471", "cluster_10_24", "3208"]})(1, 0)
+    env = ThirdPartyFactory(f"{__name__}.Junctions", {"names": ["2471", "cluster_10_24", "3208"]})(1, 0)
     mapping = PolicyMapping.of(env, "by_group")
     assert (mapping.policies, mapping.assignment) == (("(numbered)", "cluster_10"), (0, 1, 0))
 
@@ -313,7 +313,7 @@ def test_a_key_stays_text(tmp_path):
         EpisodeReturns(name, ["a"], np.ones((2, 1)), np.ones(2), {key: np.array([[1.0], [value]])})
         for name, value in (("trained", 2.0), ("random", 3.0))
     ]
-    comparison = ForeignComparison(rows, 2, 0, score_metric=ScoreMetric(key, "max"))
+    comparison = ThirdPartyComparison(rows, 2, 0, score_metric=ScoreMetric(key, "max"))
     text = " ".join(render_as_text(comparison.table()).split())
     assert f"{key} [95 %]" in text
     assert f"Policies are ranked by {key}" in text

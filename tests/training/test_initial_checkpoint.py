@@ -8,21 +8,21 @@ import numpy as np
 import pytest
 import torch
 
+from camac_dra.config.config_loader import as_yaml, build_config
+from camac_dra.config.schema.algorithms import ALGORITHM_SPECS
 from camac_dra.environment import Environment
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models import PolicyNetwork, load_policy
 from camac_dra.models.checkpoints import Checkpoint, find_checkpoint, read_checkpoint, write_checkpoint
 from camac_dra.models.team import PolicyMapping
+from camac_dra.reporting.progress import Display
 from camac_dra.training import Trainer
 from camac_dra.training.algorithm import build_algorithm
 from camac_dra.training.environments import vector_factory
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.initial_agents import load_initial_agents
-from camac_dra.utils.config.config_loader import as_yaml, build_config
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
-from camac_dra.utils.reporting.progress import Display
-from camac_dra.utils.schema.algorithms import ALGORITHM_SPECS
+from camac_dra.utils.logger import warn_once
 from tests.forecasting import forecast_problem
 from tests.training.small_runs import assert_same_training, metrics_of, resume, train
 from tests.training.stores import stores

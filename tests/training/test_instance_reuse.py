@@ -6,11 +6,11 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from camac_dra.environment.foreign import ForeignFactory
-from camac_dra.training.evaluation.third_party.foreign import RandomPolicy, run_baseline, run_policy
+from camac_dra.environment.third_party import ThirdPartyFactory
+from camac_dra.training.evaluation.third_party.comparison import RandomPolicy, run_baseline, run_policy
 from camac_dra.training.evaluation.third_party.reuse import reused_instances
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.logger import warn_once
 from tests.environment import heavy_simulators
 from tests.environment.heavy_simulators import LENGTH, load_is_high, meddler
 
@@ -18,7 +18,7 @@ EPISODES = 6
 
 
 def factory(name, **options):
-    return ForeignFactory(f"{heavy_simulators.__name__}.{name}", options, LENGTH)
+    return ThirdPartyFactory(f"{heavy_simulators.__name__}.{name}", options, LENGTH)
 
 
 class Best(RandomPolicy):

@@ -11,13 +11,13 @@ import psutil
 import pytest
 import ray
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.training import experiment
 from camac_dra.training.algorithm import build_algorithm
 from camac_dra.training.algorithms.learner import Learner
 from camac_dra.training.distributed import workers as module
 from camac_dra.training.distributed.worker import weights_checksum
 from camac_dra.training.environments import vector_factory
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ClusterError, TrainingDivergedError
 from tests.training.small_algorithms import EVERYTHING, config_of, curve
 from tests.training.small_runs import assert_equal_states

@@ -8,13 +8,13 @@ import pytest
 from gymnasium import spaces
 from ray.rllib.env.multi_agent_env import MultiAgentEnv
 
-from camac_dra.environment import ForeignVectorEnvironment
+from camac_dra.environment import ThirdPartyVectorEnvironment
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.algorithms.ppo import compute_targets
 from camac_dra.training.rollout.credit import PROBATION_STEPS, SHORT_TRAJECTORY, Outcomes, RewardCredit
-from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.logger import warn_once
 from tests.environment.rllib_apis import Scripted
-from tests.training.test_foreign_training import foreign
+from tests.training.test_third_party_training import third_party
 
 LENGTH = 30
 FRAGMENT = 5
@@ -59,7 +59,7 @@ class Picks(MultiAgentEnv):
 def algorithm_for(options, **settings):
     settings |= {"environment__factory_options": {"config": options}, "environment__competitive": False}
     settings |= {"training__fragment_length": FRAGMENT, "training__agent_ids": False}
-    return make_algorithm(foreign(Path("unused"), f"{__name__}.Picks", LENGTH, **settings))
+    return make_algorithm(third_party(Path("unused"), f"{__name__}.Picks", LENGTH, **settings))
 
 
 LONG = SHORT_TRAJECTORY + 1
@@ -103,7 +103,7 @@ def test_first_reward_that_comes_too_late_is_reported_and_later_ones_count(caplo
 def test_missed_reward_is_reported_after_one_that_came_in_time(caplog):
     steps = [("bc", {}, {"a": True}, {}), ("c", {}, {"b": True}, {}), ("c", {"b": 1}, {}, {})]
     steps += [("c", {"a": 7}, {}, {})]
-    env = ForeignVectorEnvironment(lambda: Scripted({"steps": steps}))
+    env = ThirdPartyVectorEnvironment(lambda: Scripted({"steps": steps}))
     env.reset()
     credit = RewardCredit(env, 1.0)
     warn_once.cache_clear()
@@ -114,7 +114,7 @@ def test_missed_reward_is_reported_after_one_that_came_in_time(caplog):
 
 
 def test_leavers_of_a_parallel_environment_are_learned_from_in_its_first_episode():
-    env = ForeignVectorEnvironment(lambda: Scripted({"steps": [("c", {"a": 1}, {"a": True}, {}), IDLE]}))
+    env = ThirdPartyVectorEnvironment(lambda: Scripted({"steps": [("c", {"a": 1}, {"a": True}, {}), IDLE]}))
     env.reset()
     env.discounts_own_moves = False
     credit = RewardCredit(env, 1.0)

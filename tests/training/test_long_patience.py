@@ -8,6 +8,9 @@ import numpy as np
 import pytest
 import torch
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.requirements import estimate_training
+from camac_dra.config.schema import Config
 from camac_dra.environment.allocation.market import PRICES
 from camac_dra.environment.observations.slack import NUM_COLUMNS, work_due_by_slack
 from camac_dra.environment.vector_environment import VectorEnvironment
@@ -16,9 +19,6 @@ from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.algorithms.slack_market import SlackMarket
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.utils import machine
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.config.requirements import estimate_training
-from camac_dra.utils.schema import Config
 from tests.forecasting import forecast_problem
 from tests.training.test_slack_market import make_columns
 

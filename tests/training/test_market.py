@@ -8,6 +8,8 @@ import pytest
 import torch
 from scipy.special import expit
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 from camac_dra.environment.allocation.market import PRICES, clear_market, demand_curves
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, World
 from camac_dra.environment.rewards.objective import Objective
@@ -19,9 +21,7 @@ from camac_dra.training.algorithm import build_algorithm
 from camac_dra.training.algorithms.learner import Fragment
 from camac_dra.training.algorithms.market import Market
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
-from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import time_limit
 
 STEPS = 12

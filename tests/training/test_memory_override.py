@@ -7,14 +7,14 @@ from typing import Any
 import pytest
 from ray.rllib.env.env_context import EnvContext
 
+from camac_dra.config import requirements
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment import Environment
 from camac_dra.models import PolicyNetwork
 from camac_dra.rllib.run_sampling import RunEnvironment
 from camac_dra.run import main
 from camac_dra.training import Trainer
 from camac_dra.training.persistence.run_directory import comparable_settings
-from camac_dra.utils.config import requirements
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 from tests.training.small_runs import SHORT_EPISODES, as_options
 

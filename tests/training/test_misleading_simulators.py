@@ -8,13 +8,13 @@ import pytest
 from gymnasium import spaces
 from pettingzoo import ParallelEnv
 
-from camac_dra.environment.foreign import ForeignFactory
+from camac_dra.config.config_loader import build_config
+from camac_dra.environment.third_party import ThirdPartyFactory
 from camac_dra.run import main
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.third_party.history import depends_on_history
 from camac_dra.training.evaluation.third_party.random_play import RandomPolicy
 from camac_dra.training.studies import benchmark
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 
 STEPS = 8
@@ -146,7 +146,7 @@ def test_a_deciding_total_that_only_training_reports_is_undecided(tmp_path):
     ],
 )
 def test_only_a_systematic_change_counts_as_history(quirk, age, expected):
-    factory = ForeignFactory(f"{__name__}.Stalls", {"quirk": quirk}, STEPS)
+    factory = ThirdPartyFactory(f"{__name__}.Stalls", {"quirk": quirk}, STEPS)
     assert depends_on_history(factory, RandomPolicy(), age, 4) == expected
 
 

@@ -4,13 +4,13 @@ import numpy as np
 import pytest
 from gymnasium import spaces
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.rollout.monitors import ExperienceMonitor, RewardClipper
-from camac_dra.utils.config.config_loader import build_config
 from tests.environment.other_apis import Parallel
 from tests.training.small_runs import SignalAfter, assert_same_training, resume, train
-from tests.training.test_foreign_training import foreign
+from tests.training.test_third_party_training import third_party
 
 AGENTS = ("left", "right")
 
@@ -83,7 +83,7 @@ def warnings_of(config, caplog, iterations=2):
 
 def game(tmp_path, name, options, **settings):
     settings = {"training__clip_reward_outliers": True, **settings}
-    return foreign(tmp_path, f"{__name__}.{name}", environment__factory_options=options, **settings)
+    return third_party(tmp_path, f"{__name__}.{name}", environment__factory_options=options, **settings)
 
 
 # Constant signals
@@ -111,7 +111,7 @@ def test_learnable_game_gives_no_warning(tmp_path, caplog, options):
 
 
 def test_constant_reward_function_of_a_built_in_problem_is_reported(tmp_path, caplog):
-    config = foreign(tmp_path, None, environment__reward_fn=f"{__name__}.nothing")
+    config = third_party(tmp_path, None, environment__reward_fn=f"{__name__}.nothing")
     (warning,) = warnings_of(config, caplog)
     assert "rewards of 'agent_0', 'agent_1', 'agent_2' and 7 more" in warning
 
@@ -260,7 +260,7 @@ def test_only_a_learner_that_reads_rewards_hears_of_outliers(reads_rewards):
 @pytest.mark.slow
 def test_resumed_run_remembers_its_outliers(tmp_path):
     def config(name):
-        return foreign(tmp_path / name, f"{__name__}.Bonus", training__clip_reward_outliers=True)
+        return third_party(tmp_path / name, f"{__name__}.Bonus", training__clip_reward_outliers=True)
 
     _, whole = train(config("whole"))
     _, stopped = train(config("stopped"), SignalAfter(1))

@@ -7,21 +7,21 @@ import numpy as np
 import pytest
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
-from camac_dra.environment.foreign import ForeignFactory
+from camac_dra.config.config_loader import as_yaml, build_config
+from camac_dra.config.requirements import estimate_training
+from camac_dra.environment.third_party import ThirdPartyFactory
 from camac_dra.models import load_policy
 from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.run import main
 from camac_dra.training.environments import check_training_setup, vector_factory
-from camac_dra.training.evaluation.third_party.foreign import run_baseline, run_policy
+from camac_dra.training.evaluation.third_party.comparison import run_baseline, run_policy
 from camac_dra.training.training_loop import Status
-from camac_dra.utils.config.config_loader import as_yaml, build_config
-from camac_dra.utils.config.requirements import estimate_training
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelError
 from examples.junction import give_way
 from tests.environment import drifters
 from tests.environment.drifters import DRIFTERS, Drifters
 from tests.training.small_runs import SignalAfter, assert_same_training, resume, train
-from tests.training.test_foreign_training import foreign
+from tests.training.test_third_party_training import third_party
 
 HERE = drifters.__name__
 LEARNS = {
@@ -38,7 +38,7 @@ LEARNS = {
 def drifting(folder, options=None, **settings):
     usual = {"model__type": "communication", "environment__topology": "simulator"}
     usual |= {"environment__factory_options": options or {}, "environment__competitive": False}
-    return foreign(folder, DRIFTERS, **usual | settings)
+    return third_party(folder, DRIFTERS, **usual | settings)
 
 
 def heard_numbers(rows):
@@ -264,7 +264,7 @@ def test_policy_that_knows_its_agents_is_refused_for_others(tmp_path, settings):
 def test_act_and_actions_need_the_senders_and_agree_with_evaluation(run):
     policy = load_policy(run)
     with closing(
-        ForeignFactory(DRIFTERS, {"away": 0.3}, 5, topology="simulator", max_neighbors=2)(1, 0)
+        ThirdPartyFactory(DRIFTERS, {"away": 0.3}, 5, topology="simulator", max_neighbors=2)(1, 0)
     ) as env:
         env.reset(0)
         for _ in range(20):
@@ -289,7 +289,7 @@ def test_memory_recalls_a_message(tmp_path):
     settings = LEARNS | {"model__recurrent_size": 16, "environment__factory": f"{__name__}.Recalling"}
     config = drifting(tmp_path, {"degree": 1}, **settings | {"training__num_episodes": 240})
     policy = load_policy(train(config)[1])
-    assert run_policy(policy, ForeignFactory.of(config.environment), 20, 0).per_agent.mean() > 0.9 * 4
+    assert run_policy(policy, ThirdPartyFactory.of(config.environment), 20, 0).per_agent.mean() > 0.9 * 4
 
 
 class Recalling(Drifters):
@@ -317,7 +317,9 @@ def test_built_in_problem_shows_the_messages_and_their_effect(tmp_path, capsys):
 
 
 def test_junctions_controller_avoids_the_crashes_of_reckless_cars():
-    factory = ForeignFactory("examples.junction.Junction", {}, 40, metrics={"safe": "last", "passed": "last"})
+    factory = ThirdPartyFactory(
+        "examples.junction.Junction", {}, 40, metrics={"safe": "last", "passed": "last"}
+    )
     careful = run_baseline("give_way", give_way, factory, 10, 0).metrics
     reckless = run_baseline("drive", lambda env, _: dict.fromkeys(env.agents, 0), factory, 10, 0).metrics
     assert careful["safe"].mean() == 1.0

@@ -8,21 +8,21 @@ import pytest
 from gymnasium import spaces
 from pettingzoo import ParallelEnv
 
-from camac_dra.environment.foreign import ForeignFactory
+from camac_dra.config.config_loader import as_portable_dict, as_yaml
+from camac_dra.config.requirements import estimate_training
+from camac_dra.environment.third_party import ThirdPartyFactory
 from camac_dra.models import AttentionNetwork, load_policy
 from camac_dra.models.deciding import Heard
 from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.environments import check_training_setup, vector_factory
-from camac_dra.training.evaluation.third_party.foreign import run_policy
+from camac_dra.training.evaluation.third_party.comparison import run_policy
 from camac_dra.training.training_loop import Status
-from camac_dra.utils.config.config_loader import as_portable_dict, as_yaml
-from camac_dra.utils.config.requirements import estimate_training
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError, ModelError, TopologyError
+from camac_dra.utils.logger import warn_once
 from tests.environment.other_apis import HERE
 from tests.training.small_runs import SignalAfter, assert_same_training, resume, train
-from tests.training.test_foreign_training import foreign
+from tests.training.test_third_party_training import third_party
 
 PAIRS = [{"agents": ["a", "b"]}, {"agents": ["c", "d"]}]
 
@@ -71,7 +71,7 @@ class OwnAttention(AttentionNetwork):
 def secrets(folder, kind="communication", edges=PAIRS, length=5, **settings):
     graph = {"environment__topology": "edges", "environment__topology_options": {"edges": edges}}
     settings = {"model__type": kind, "environment__competitive": False, **graph, **settings}
-    return foreign(folder, f"{__name__}.Secrets", length, **settings)
+    return third_party(folder, f"{__name__}.Secrets", length, **settings)
 
 
 @pytest.fixture(autouse=True)
@@ -99,7 +99,7 @@ def test_secret_is_learned_only_from_the_neighbour_that_has_it(tmp_path, kind, e
     algorithm = make_algorithm(config)
     for _ in range(15):
         algorithm.train()
-    episodes = run_policy(algorithm.joint_policy(), ForeignFactory.of(config.environment), 16, 0)
+    episodes = run_policy(algorithm.joint_policy(), ThirdPartyFactory.of(config.environment), 16, 0)
     algorithm.stop()
     share = episodes.per_agent.mean() / 5
     assert share > 0.95 if solved else share < 0.6
@@ -306,7 +306,7 @@ def test_edges_in_a_complete_graph_are_reported(tmp_path, caplog):
 @pytest.mark.parametrize(("game", "reason"), [("Lamps", "is a picture"), ("Nim", "one player")])
 def test_pictures_and_turns_are_refused(tmp_path, game, reason):
     with pytest.raises(ConfigurationError, match=f"'gnn' cannot read .* {reason}"):
-        check_training_setup(foreign(tmp_path, f"{HERE}.{game}", model__type="gnn"))
+        check_training_setup(third_party(tmp_path, f"{HERE}.{game}", model__type="gnn"))
 
 
 def test_unknown_agent_in_an_edge_is_named(tmp_path):

@@ -9,8 +9,10 @@ import torch
 from gymnasium import spaces
 from PIL import Image
 
-from camac_dra.environment.foreign import ForeignVectorEnvironment
-from camac_dra.environment.foreign.pictures import Picture
+from camac_dra.config.config_loader import as_yaml, build_config
+from camac_dra.config.requirements import estimate_training
+from camac_dra.environment.third_party import ThirdPartyVectorEnvironment
+from camac_dra.environment.third_party.pictures import Picture
 from camac_dra.models import load_policy
 from camac_dra.models.convolution import PictureEncoder
 from camac_dra.models.policy_loading import saved_config
@@ -18,12 +20,10 @@ from camac_dra.models.team import PolicyMapping
 from camac_dra.run import main
 from camac_dra.training.algorithm import build_algorithm, make_algorithm
 from camac_dra.training.environments import check_training_setup, vector_factory
-from camac_dra.utils.config.config_loader import as_yaml, build_config
-from camac_dra.utils.config.requirements import estimate_training
 from camac_dra.utils.errors import ConfigurationError, ModelError
 from tests.environment.other_apis import HERE, Lamps
 from tests.training.small_runs import train
-from tests.training.test_foreign_training import CONVOLUTIONAL, foreign
+from tests.training.test_third_party_training import CONVOLUTIONAL, third_party
 
 LAMPS = f"{HERE}.Lamps"
 SETTINGS = ("agent_ids", "convolution")
@@ -43,23 +43,25 @@ SETTINGS = ("agent_ids", "convolution")
     ],
 )
 def test_ids_are_added_if_agents_share_a_network_that_can_take_them(tmp_path, game, settings, num_ids):
-    assert check_training_setup(foreign(tmp_path, f"{HERE}.{game}", **settings)).num_ids == num_ids
+    assert check_training_setup(third_party(tmp_path, f"{HERE}.{game}", **settings)).num_ids == num_ids
 
 
 @pytest.mark.parametrize("shape", [(2, 20, 24, 3), (1, 3, 20, 24, 3), (1, 2, 20, 24), (2,)])
 def test_batch_of_another_shape_is_rejected(tmp_path, shape):
-    policy = make_algorithm(foreign(tmp_path, LAMPS)).joint_policy()
+    policy = make_algorithm(third_party(tmp_path, LAMPS)).joint_policy()
     with pytest.raises(ModelError, match=r"shape \(B, 2, 20, 24, 3\)"):
         policy.actions(np.zeros(shape, np.uint8))
 
 
 def test_ids_that_a_network_cannot_take_are_refused(tmp_path):
     with pytest.raises(ConfigurationError, match=r"training\.agent_ids"):
-        check_training_setup(foreign(tmp_path, LAMPS, model__type=CONVOLUTIONAL, training__agent_ids=True))
+        check_training_setup(
+            third_party(tmp_path, LAMPS, model__type=CONVOLUTIONAL, training__agent_ids=True)
+        )
 
 
 def test_configuration_saved_without_these_settings_keeps_plain_inputs(tmp_path):
-    text = as_yaml(foreign(tmp_path, LAMPS))
+    text = as_yaml(third_party(tmp_path, LAMPS))
     older = "".join(line for line in text.splitlines(True) if line.split(":")[0].strip() not in SETTINGS)
     new, old = (check_training_setup(saved_config(saved, "run", trust=True)) for saved in (text, older))
     assert (new.num_ids, new.picture.height) == (2, 20)
@@ -80,15 +82,15 @@ def test_default_settings_solve_the_penalty_game(tmp_path):
 
 @pytest.mark.slow
 def test_pictures_stay_bytes_in_fragments_and_in_the_replay_buffer(tmp_path):
-    algorithm = make_algorithm(foreign(tmp_path, LAMPS, model__type="dqn"))
+    algorithm = make_algorithm(third_party(tmp_path, LAMPS, model__type="dqn"))
     algorithm.train()
     assert algorithm.env_runner.sample().observations.dtype == np.uint8
     assert algorithm.learner.buffers["shared"].draw(1).next_states.dtype == np.uint8
 
 
 def test_flat_network_gets_floats_from_an_environment_of_bytes(tmp_path):
-    config = foreign(tmp_path, LAMPS, training__normalize_observations=False)
-    algorithm = build_algorithm(config, partial(ForeignVectorEnvironment, Lamps))
+    config = third_party(tmp_path, LAMPS, training__normalize_observations=False)
+    algorithm = build_algorithm(config, partial(ThirdPartyVectorEnvironment, Lamps))
     assert np.isfinite(algorithm.train()["learners"]["shared"]["loss"])
 
 
@@ -122,7 +124,9 @@ def test_every_pixel_counts(shape):
 
 
 def test_stored_network_without_padding_keeps_its_filters(tmp_path):
-    team = check_training_setup(foreign(tmp_path, LAMPS, environment__factory_options={"shape": [44, 64]}))
+    team = check_training_setup(
+        third_party(tmp_path, LAMPS, environment__factory_options={"shape": [44, 64]})
+    )
     description = team.to_description()
     assert PolicyMapping.from_description(description).picture == team.picture
     del description["picture"]["padded"]
@@ -160,7 +164,7 @@ def test_agents_learn_from_pictures(tmp_path, settings):
         "training__evaluation_interval": None,
         "training__checkpoint_interval": 100,
     }
-    config = foreign(tmp_path, LAMPS, 4, **{**common, **settings})
+    config = third_party(tmp_path, LAMPS, 4, **{**common, **settings})
     policy = load_policy(train(config)[1])
     game = Lamps(**config.environment.factory_options)
     game.reset()
@@ -186,7 +190,7 @@ def evaluate(run, *options):
 
 @pytest.mark.slow
 def test_video_has_a_frame_per_step(tmp_path):
-    _, run = train(foreign(tmp_path, LAMPS, training__num_episodes=8))
+    _, run = train(third_party(tmp_path, LAMPS, training__num_episodes=8))
     assert evaluate(run, "--video", str(tmp_path / "episode.gif")) == 0
     with Image.open(tmp_path / "episode.gif") as video:
         assert (video.n_frames, video.size) == (5, (24, 20))
@@ -196,7 +200,7 @@ def test_video_has_a_frame_per_step(tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "message"), [("episode.gif", "cannot render"), ("episode.mp4", ".gif")])
 def test_impossible_video_is_an_error_and_leaves_no_file(tmp_path, capsys, name, message):
-    _, run = train(foreign(tmp_path, f"{HERE}.Favour", training__num_episodes=8))
+    _, run = train(third_party(tmp_path, f"{HERE}.Favour", training__num_episodes=8))
     assert evaluate(run, "--video", str(tmp_path / name)) == 2
     assert message in capsys.readouterr().err
     assert not (tmp_path / name).exists()

@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 import torch
 
+from camac_dra.config.schema import Config
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.algorithms.ppo import compute_targets, masked_column
@@ -15,7 +16,6 @@ from camac_dra.training.environments import vector_factory
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.training_loop import Status
 from camac_dra.utils.errors import ConfigurationError, ModelError
-from camac_dra.utils.schema import Config
 from tests.training.small_algorithms import same
 from tests.training.small_runs import assert_same_training, resume, train
 

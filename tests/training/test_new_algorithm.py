@@ -8,6 +8,10 @@ import pytest
 import torch
 from torch import nn
 
+from camac_dra.config import requirements
+from camac_dra.config.schema import model as schema
+from camac_dra.config.schema.algorithms import ALGORITHM_SPECS, AlgorithmSpec
+from camac_dra.config.validation import validated
 from camac_dra.models import load_policy
 from camac_dra.models.actor import Actor
 from camac_dra.models.base import BaseModel
@@ -19,14 +23,10 @@ from camac_dra.training.algorithms.learner import Fragment, Learner, UpdateMetri
 from camac_dra.training.algorithms.ppo import PPO
 from camac_dra.training.algorithms.replay_learner import ReplayLearner
 from camac_dra.training.environments import check_training_setup
-from camac_dra.utils.config import requirements
-from camac_dra.utils.config.validation import validated
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
-from camac_dra.utils.schema import model as schema
-from camac_dra.utils.schema.algorithms import ALGORITHM_SPECS, AlgorithmSpec
 from tests.training.small_algorithms import Make
 from tests.training.small_runs import SHORT_EPISODES, as_options, assert_same_training, train
-from tests.training.test_foreign_training import foreign
+from tests.training.test_third_party_training import third_party
 
 
 class CrossEntropy(Learner):
@@ -228,7 +228,7 @@ def test_learner_is_told_of_the_settings_of_other_algorithms(small, caplog, lear
 @pytest.mark.parametrize("several", [False, True])
 def test_example_learner_applies_action_masks(tmp_path, several) -> None:
     """Its loss uses the probabilities with which the actions were sampled."""
-    config = foreign(
+    config = third_party(
         tmp_path,
         "tests.training.foreign_environments.Forbidding",
         model__type="examples.learner.Reinforce",

@@ -86,7 +86,7 @@ def test_training_does_not_import_the_compiler_of_torch() -> None:
     program = (
         "import sys\n"
         "from camac_dra.training.algorithm import make_algorithm\n"
-        "from camac_dra.utils.config.config_loader import build_config\n"
+        "from camac_dra.config.config_loader import build_config\n"
         "algorithm = make_algorithm(build_config('test'))\n"
         "algorithm.train()\n"
         "algorithm.learner.set_state(algorithm.learner.get_state(), 0)\n"

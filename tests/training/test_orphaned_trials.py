@@ -6,12 +6,12 @@ from types import SimpleNamespace
 import pytest
 from ray import tune
 
+from camac_dra.config.config_loader import as_yaml
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.persistence import run_directory
 from camac_dra.training.persistence.run_directory import read_metrics
 from camac_dra.training.studies.benchmark import OWN, execute_run
 from camac_dra.training.studies.search import run_trial
-from camac_dra.utils.config.config_loader import as_yaml
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 
 NAME = "trial"

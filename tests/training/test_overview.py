@@ -7,12 +7,12 @@ import pytest
 import yaml
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.training.algorithms.learner import learner_class_for, total_env_steps
 from camac_dra.training.evaluation.episodes import evaluate, selection_seed
 from camac_dra.training.evaluation.overview import preview_due
 from camac_dra.training.experiment import Experiment
-from camac_dra.utils.config.config_loader import build_config
 from tests.training.small_runs import assert_same_training, event_steps, train
 
 SCORE = "0_overview/1_score"

@@ -9,15 +9,15 @@ from typing import Any
 import numpy as np
 import pytest
 
+from camac_dra.config.command_line import run_command
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
+from camac_dra.config.schema.environment import ObjectiveWeights
 from camac_dra.models.checkpoints import checkpoints_in, read_manifest
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.experiment import Experiment
-from camac_dra.utils.command_line import run_command
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.environment import ObjectiveWeights
 from experiments.trade_offs import CONDITIONED, SWEEP, ParetoStudy
 from tests.training.small_runs import SHORT_EPISODES
 

@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from camac_dra.environment.foreign import ForeignFactory
-from camac_dra.environment.foreign.env_context import Placement
-from camac_dra.environment.foreign.placements import NUM_EPISODE_INDICES, RESERVED, training_placement
+from camac_dra.environment.third_party import ThirdPartyFactory
+from camac_dra.environment.third_party.env_context import Placement
+from camac_dra.environment.third_party.placements import NUM_EPISODE_INDICES, RESERVED, training_placement
 from camac_dra.training.evaluation.third_party import rows
-from camac_dra.training.evaluation.third_party.foreign import run_policy
+from camac_dra.training.evaluation.third_party.comparison import run_policy
 from camac_dra.training.evaluation.third_party.random_play import RandomPolicy
 from camac_dra.training.evaluation.third_party.reuse import exclusive_episodes, reused_instances
 from camac_dra.training.evaluation.workers.spreading import (
@@ -74,7 +74,7 @@ def test_an_episode_waits_for_the_worker_that_plays_it(
     ray_cluster: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(rows, "CHEAP_SECONDS", 0.0)
-    factory = ForeignFactory.of(gate_config(tmp_path).environment)
+    factory = ThirdPartyFactory.of(gate_config(tmp_path).environment)
     actors = [ray_cluster.remote(num_cpus=0)(EvaluationWorker).remote() for _ in range(2)]
     with ExitStack() as stack:
         for actor in actors:
@@ -92,7 +92,7 @@ def test_an_episode_waits_for_the_worker_that_plays_it(
 @pytest.mark.slow
 def test_long_evaluations_use_their_indices_again(tmp_path: Path) -> None:
     (ports := tmp_path / "ports").mkdir()
-    factory = ForeignFactory.of(gate_config(tmp_path, {"ports": str(ports)}).environment)
+    factory = ThirdPartyFactory.of(gate_config(tmp_path, {"ports": str(ports)}).environment)
     with reused_instances():
         run_policy(RandomPolicy(), factory, NUM_EPISODE_INDICES + 10, 1)
     assert all(int(name.partition("_")[2]) in RESERVED for name, *_ in opened(ports))
@@ -106,7 +106,7 @@ class Listed(Matching):
 
 def test_simulator_that_cannot_look_its_index_up_is_refused() -> None:
     with pytest.raises(ConfigurationError, match=r"IndexError.*vector_index, take a remainder"):
-        run_policy(RandomPolicy(), ForeignFactory(f"{__name__}.Listed", {}, 4), 3, 0)
+        run_policy(RandomPolicy(), ThirdPartyFactory(f"{__name__}.Listed", {}, 4), 3, 0)
 
 
 class ListedOnReset(Matching):
@@ -116,7 +116,7 @@ class ListedOnReset(Matching):
 
 def test_later_failure_to_look_the_index_up_names_it() -> None:
     with pytest.raises(ConfigurationError, match=r"IndexError.*vector_index, take a remainder"):
-        run_policy(RandomPolicy(), ForeignFactory(f"{__name__}.ListedOnReset", {}, 4), 3, 0)
+        run_policy(RandomPolicy(), ThirdPartyFactory(f"{__name__}.ListedOnReset", {}, 4), 3, 0)
 
 
 def test_training_in_the_main_process_skips_the_reserved_indices() -> None:

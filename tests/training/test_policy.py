@@ -7,14 +7,14 @@ import numpy as np
 import pytest
 from ray import cloudpickle
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.policy_loading import joint_policy, load_policy, load_policy_for
 from camac_dra.training.environments import vector_factory
 from camac_dra.training.evaluation.comparison import held_out_measures
 from camac_dra.training.experiment import Experiment
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import CheckpointError
-from camac_dra.utils.schema import Config
 from tests.training.small_runs import SHORT_EPISODES
 
 

@@ -13,9 +13,8 @@ from tensorboard.backend.event_processing.event_accumulator import EventAccumula
 from tensorboard.plugins.hparams.metadata import SESSION_START_INFO_TAG
 from tensorboard.plugins.hparams.plugin_data_pb2 import HParamsPluginData
 
-from camac_dra.utils.command_line import run_command
-from camac_dra.utils.errors import OutputError
-from camac_dra.utils.reporting.progress import (
+from camac_dra.config.command_line import run_command
+from camac_dra.reporting.progress import (
     BarDisplay,
     Display,
     EventWriter,
@@ -24,6 +23,7 @@ from camac_dra.utils.reporting.progress import (
     format_rate,
     make_display,
 )
+from camac_dra.utils.errors import OutputError
 
 
 @pytest.mark.parametrize(

@@ -14,10 +14,10 @@ import ray
 from ray._private import parameter, services
 from ray._private.node import Node
 
-from camac_dra.utils.cluster import ray_internals
-from camac_dra.utils.cluster.ray_session import ray_session
-from camac_dra.utils.cluster.ray_settings import ENVIRONMENT_DEFAULTS
-from camac_dra.utils.command_line import run_command
+from camac_dra.cluster import ray_internals
+from camac_dra.cluster.ray_session import ray_session
+from camac_dra.cluster.ray_settings import ENVIRONMENT_DEFAULTS
+from camac_dra.config.command_line import run_command
 from camac_dra.utils.errors import ConfigurationError
 
 
@@ -185,7 +185,7 @@ def test_unreachable_address_raises_configuration_error(
     ids=["a web server", "silence", "no node here"],
 )
 def test_unusable_address_is_rejected_before_ray_init(started, monkeypatch, answer, message):
-    monkeypatch.setattr("camac_dra.utils.cluster.ray_session.CONNECT_SECONDS", 1.0)
+    monkeypatch.setattr("camac_dra.cluster.ray_session.CONNECT_SECONDS", 1.0)
     monkeypatch.setattr("ray._private.services.find_node_ids", set)
 
     def serve():

@@ -6,13 +6,13 @@ from typing import Any
 import pytest
 import ray
 
+from camac_dra.cluster import ray_settings
+from camac_dra.cluster.ray_session import ray_session
 from camac_dra.rllib import PPOArrays, RLlibEnvironment, policies
 from camac_dra.run import main
 from camac_dra.training.algorithm import build_algorithm
 from camac_dra.training.environments import vector_factory
 from camac_dra.training.studies import tuning
-from camac_dra.utils.cluster import ray_settings
-from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.errors import ConfigurationError
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")

@@ -8,16 +8,16 @@ import pytest
 from gymnasium import spaces
 from pettingzoo import ParallelEnv
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.run import main
 from camac_dra.training.environments import check_training_setup
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.third_party import repeats
 from camac_dra.training.evaluation.third_party.random_play import RandomPolicy
 from camac_dra.training.evaluation.third_party.repeats import audit_test, check_repeats
-from camac_dra.training.evaluation.third_party.third_party_result import EpisodeReturns, ForeignComparison
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.config.validation import warn_once
+from camac_dra.training.evaluation.third_party.third_party_result import EpisodeReturns, ThirdPartyComparison
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.logger import warn_once
 
 STEPS = 12
 
@@ -222,7 +222,7 @@ def test_replays_of_one_episode_give_no_interval(options):
         EpisodeReturns(name, ["a"], np.full((6, 1), value), np.ones(6))
         for name, value in (("trained", 2.0), ("rule", 1.0))
     ]
-    comparison = ForeignComparison(rows, 6, 0)
+    comparison = ThirdPartyComparison(rows, 6, 0)
     assert comparison.verdict.interval == (1.0, 1.0)
     audited = replace(comparison, audit=audit(test=starting(100), **options))
     assert (audited.verdict.interval, audited.verdict.outcome) == (None, "undecided")

@@ -9,13 +9,13 @@ from typing import Any
 import numpy as np
 import pytest
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.checkpoints import checkpoints_in, read_checkpoint
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.run import main
 from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.training_loop import Status
-from camac_dra.utils.config.config_loader import build_config
 from tests.training.small_runs import (
     SHORT_EPISODES,
     SignalAfter,

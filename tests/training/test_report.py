@@ -9,13 +9,13 @@ from xml.etree import ElementTree
 
 import pytest
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.models.heuristics import HEURISTICS
+from camac_dra.reporting.page import MAIN_SERIES, Curves, Finding, Line, Page, PageSection, PageTable
 from camac_dra.run import main
 from camac_dra.training.evaluation.allocation.episode_report import record_episode
 from camac_dra.training.evaluation.comparison import compare
 from camac_dra.training.evaluation.report import build_comparison_page
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.reporting.page import MAIN_SERIES, Curves, Finding, Line, Page, PageSection, PageTable
 from tests.training.small_runs import SHORT_EPISODES, as_options
 
 VOID = {"meta", "br", "wbr", "img", "link"}

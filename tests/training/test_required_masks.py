@@ -11,8 +11,8 @@ from camac_dra.models import load_policy
 from camac_dra.training.environments import check_training_setup
 from camac_dra.training.experiment import Experiment
 from camac_dra.utils.errors import ConfigurationError, ModelError
-from tests.environment.test_foreign_answers import LINE, Scripted
-from tests.training.test_foreign_training import foreign
+from tests.environment.third_party.test_answers import LINE, Scripted
+from tests.training.test_third_party_training import third_party
 
 
 class Late(Scripted):
@@ -40,7 +40,7 @@ def test_an_agent_that_had_masks_needs_one(
 ) -> None:
     if settings:
         request.getfixturevalue("ray_cluster")
-    config = foreign(tmp_path, f"{__name__}.Late", 3, training__num_episodes=8, **settings)
+    config = third_party(tmp_path, f"{__name__}.Late", 3, training__num_episodes=8, **settings)
     with Experiment.start(config) as experiment:
         experiment.train()
         policy = load_policy(experiment.best_checkpoint(), trust=True)
@@ -55,7 +55,7 @@ def test_an_agent_that_had_masks_needs_one(
 
 @pytest.mark.parametrize("key", ["avail_actions", "mask"])
 def test_a_mask_under_another_name_in_the_observation_stops_only_a_new_run(key: str, tmp_path: Path) -> None:
-    config = foreign(tmp_path, f"{__name__}.Observed", 3, environment__factory_options={"key": key})
+    config = third_party(tmp_path, f"{__name__}.Observed", 3, environment__factory_options={"key": key})
     with pytest.raises(ConfigurationError, match=f"the entry '{key}', which would not mask any action"):
         check_training_setup(config)
     team = check_training_setup(config.with_value("environment.factory_options", {"key": key, "step": 0}))

@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.reporting.progress import Display
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.persistence.run_directory import RunDirectory
 from camac_dra.training.resume_command import resume_command, without_cluster
 from camac_dra.training.training_loop import TrainingLoop
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.job_paths import JOB_CONFIG_VARIABLE
-from camac_dra.utils.reporting.progress import Display
 
 ADDRESS = "127.0.0.1:6379"
 

@@ -11,15 +11,15 @@ from typing import Any
 import numpy as np
 import pytest
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 from camac_dra.models.checkpoints import read_checkpoint, write_checkpoint
 from camac_dra.run import main
 from camac_dra.training import training_loop
 from camac_dra.training.evaluation.comparison import held_out_measures
 from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.training_loop import Status
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
-from camac_dra.utils.schema import Config
 from tests.deadlines import shifting
 from tests.training.small_runs import (
     ITERATIONS,

@@ -11,12 +11,12 @@ import torch
 from gymnasium import spaces
 from pettingzoo import AECEnv, ParallelEnv
 
-from camac_dra.environment.foreign import ForeignFactory
+from camac_dra.environment.third_party import ThirdPartyFactory
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.algorithms.ppo import compute_targets
 from camac_dra.training.algorithms.transitions import n_step_transitions, team_transitions
-from camac_dra.training.evaluation.third_party.foreign import RandomPolicy, run_baseline, run_policy
-from tests.training.test_foreign_training import foreign
+from camac_dra.training.evaluation.third_party.comparison import RandomPolicy, run_baseline, run_policy
+from tests.training.test_third_party_training import third_party
 
 AGENTS = ["agent_0", "agent_1", "agent_2"]
 LENGTH = 8
@@ -197,7 +197,9 @@ def idle(env, observations):
 
 def algorithm_for(kind, **settings):
     EPISODES.clear()
-    config = foreign(Path("unused"), f"{__name__}.{kind}", LENGTH, environment__competitive=False, **settings)
+    config = third_party(
+        Path("unused"), f"{__name__}.{kind}", LENGTH, environment__competitive=False, **settings
+    )
     return make_algorithm(config)
 
 
@@ -249,7 +251,7 @@ def test_training_and_the_table_add_up_to_what_was_paid(kind, team_reward, seed,
                 due = episode.paid.sum(axis=1) * (np.arange(LENGTH) >= times[0])
             assert seen == pytest.approx(due @ gamma**elapsed, abs=1e-4)
 
-    factory = ForeignFactory(f"{__name__}.{kind}", {}, LENGTH)
+    factory = ThirdPartyFactory(f"{__name__}.{kind}", {}, LENGTH)
     EPISODES.clear()
     by_policy = run_policy(RandomPolicy(), factory, 4, seed)
     by_baseline = run_baseline("idle", idle, factory, 4, seed)

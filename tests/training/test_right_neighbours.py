@@ -6,19 +6,19 @@ import networkx as nx
 import numpy as np
 import pytest
 
-from camac_dra.environment.foreign import ForeignFactory, gymnasium_envs, neighbours
+from camac_dra.config.config_loader import build_config
+from camac_dra.environment.third_party import ThirdPartyFactory, gymnasium_envs, neighbours
 from camac_dra.environment.topology import Topology
 from camac_dra.models import load_policy
 from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.training.environments import check_training_setup
-from camac_dra.training.evaluation.third_party.foreign import run_policy
+from camac_dra.training.evaluation.third_party.comparison import run_policy
 from camac_dra.training.training_loop import Status
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError, TopologyError
 from tests.environment import drifters
 from tests.training.small_runs import SignalAfter, assert_same_training, resume, train
-from tests.training.test_foreign_training import foreign
 from tests.training.test_neighbours import secrets
+from tests.training.test_third_party_training import third_party
 
 CELLS = f"{drifters.__name__}.Cells"
 TEAMS = {"environment__factory_options": {"names": ["red_0", "blue_0", "red_1", "blue_1"]}}
@@ -33,7 +33,7 @@ TEAMS = {"environment__factory_options": {"names": ["red_0", "blue_0", "red_1", 
     ],
 )
 def test_agents_of_dict_spaces_keep_the_users_order_or_sort_as_numbers(options, expected):
-    with closing(ForeignFactory(CELLS, options)(1, 0)) as env:
+    with closing(ThirdPartyFactory(CELLS, options)(1, 0)) as env:
         assert env.agent_ids == expected
 
 
@@ -137,12 +137,12 @@ def test_stored_run_keeps_a_graph_that_its_settings_no_longer_give(tmp_path, mon
             game = {"environment__topology": "fully_connected", "environment__competitive": True, **TEAMS}
             return secrets(tmp_path / name, edges=[], **game, **short)
         policies = {"training__policies": "shared" if case == "order" else "per_agent"}
-        return foreign(
+        return third_party(
             tmp_path / name, CELLS, model__type="gnn", environment__topology="ring", **policies, **short
         )
 
     def returns(policy):
-        episodes = run_policy(policy, ForeignFactory.of(problem), 3, 0)
+        episodes = run_policy(policy, ThirdPartyFactory.of(problem), 3, 0)
         return dict(zip(episodes.agent_ids, episodes.returns.sum(0), strict=True))
 
     def links(team):

@@ -8,15 +8,15 @@ from xml.etree import ElementTree
 import numpy as np
 import pytest
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.reporting.progress import render_as_text
 from camac_dra.training.evaluation.comparison import Comparison, evaluate_against_baselines, held_out_measures
 from camac_dra.training.evaluation.report import build_comparison_page
 from camac_dra.training.evaluation.tasks.baselines import select_heuristics
 from camac_dra.training.experiment import Experiment
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.reporting.progress import render_as_text
-from camac_dra.utils.schema import Config
 from tests.priced import priced
 from tests.training.test_report import checked
 

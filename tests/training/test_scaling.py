@@ -8,12 +8,12 @@ import numpy as np
 import pytest
 import torch
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.models.files import to_plain
 from camac_dra.models.scaling import RunningMoments
 from camac_dra.training.algorithm import ArrayAlgorithm, build_algorithm
 from camac_dra.training.environments import vector_factory
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import TrainingDivergedError
 from tests.training.small_algorithms import EVERYTHING, Make, curve, same, weights
 from tests.training.toy_environment import FEATURES, ToyVectorEnvironment

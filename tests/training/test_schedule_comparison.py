@@ -5,12 +5,12 @@ from typing import Any
 
 import pytest
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 from camac_dra.environment.dynamics import ScoreMetric
 from camac_dra.environment.scenarios.dispatching import FirstInFirstOut, ShortestTime
 from camac_dra.environment.scenarios.job_shop.dynamics import JobShop
 from camac_dra.training.evaluation.tasks import task_for
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.schema import Config
 
 # The times of orders a and b, at the saw and then at the mill. Under fifo, a goes first.
 SHOPS = [

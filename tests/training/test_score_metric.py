@@ -7,6 +7,8 @@ from typing import Any
 import numpy as np
 import pytest
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, ScoreMetric
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.training.evaluation.episodes import evaluate
@@ -14,9 +16,7 @@ from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.studies.benchmark import RESULT, RULES, Run, earned, scored
 from camac_dra.training.studies.benchmark_report import BenchmarkResults
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema import Config
 from tests.priced import priced
 
 

@@ -16,9 +16,9 @@ from unittest.mock import patch
 
 import pytest
 
+from camac_dra.config.config_loader import as_yaml, build_config
 from camac_dra.training.studies import search
 from camac_dra.training.studies.search import Search, read_space, run_trial
-from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, OutputError
 from tests.training.small_runs import metrics_of
 from tests.training.stores import stores

@@ -7,10 +7,10 @@ import numpy as np
 import pytest
 from ray.tune.search.variant_generator import generate_variants
 
+from camac_dra.config.schema import Config
 from camac_dra.training.studies import search
 from camac_dra.training.studies.search import domains, num_grid_points, read_space
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema import Config
 
 SPACE = """
 model.learning_rate: {loguniform: [1e-4, 1e-2]}

@@ -12,6 +12,7 @@ import numpy as np
 import pytest
 import torch
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.models.devices import copy_to_cpu
 from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.models.team import PolicyMapping
@@ -28,7 +29,6 @@ from camac_dra.training.distributed.worker import weights_checksum
 from camac_dra.training.environments import vector_factory
 from camac_dra.training.metrics import Counters
 from camac_dra.training.rollout.sampling import EnvRunner
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError, PeerLostError
 from camac_dra.utils.time_limit import time_limit
 from tests.training.small_algorithms import config_of

@@ -4,6 +4,7 @@ import numpy as np
 import pytest
 import torch
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment.step import Step
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.models.policy_loading import RecordedPolicy, load_policy
@@ -12,7 +13,6 @@ from camac_dra.training.evaluation.episodes import evaluate, is_plain_bidder
 from camac_dra.training.evaluation.tasks import scheduling
 from camac_dra.training.evaluation.workers.spreading import spreading
 from camac_dra.training.experiment import Experiment
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 from tests.training.test_spreading import actors  # noqa: F401 (a fixture)
 

@@ -8,6 +8,7 @@ import pytest
 import torch
 
 from camac_dra import run
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment.allocation.market import PRICES
 from camac_dra.environment.observations.slack import NUM_COLUMNS, SlackFeature
 from camac_dra.models.checkpoints import read_checkpoint
@@ -17,7 +18,6 @@ from camac_dra.training.algorithms.hindsight import ObservationHistory, compute_
 from camac_dra.training.algorithms.slack_market import shift_clock
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.experiment import Experiment
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 from tests.deadlines import shifting, trained_run
 

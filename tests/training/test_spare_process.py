@@ -7,10 +7,10 @@ from functools import partial
 import psutil
 import pytest
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.training.evaluation.background.spare_process import plan_in_child
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
 from camac_dra.training.evaluation.tasks import scheduling
-from camac_dra.utils.config.config_loader import build_config
 from tests.talking import random_agents, talking_config
 
 pytestmark = pytest.mark.slow

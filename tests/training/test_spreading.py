@@ -14,28 +14,28 @@ from typing import Any
 import numpy as np
 import pytest
 
-from camac_dra.environment.foreign import ForeignFactory
+from camac_dra.environment.third_party import ThirdPartyFactory
 from camac_dra.models.checkpoints import read_checkpoint
 from camac_dra.models.policy_loading import RecordedPolicy, load_policy
+from camac_dra.reporting.progress import Display
 from camac_dra.run import main
 from camac_dra.training import training_loop
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.evaluation import progress
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines, validate
 from camac_dra.training.evaluation.third_party import rows
+from camac_dra.training.evaluation.third_party.comparison import run_baseline, run_policy
 from camac_dra.training.evaluation.third_party.competition import Champion
-from camac_dra.training.evaluation.third_party.foreign import run_baseline, run_policy
 from camac_dra.training.evaluation.third_party.random_play import RandomPolicy
 from camac_dra.training.evaluation.workers import job_queue, spreading
 from camac_dra.training.experiment import Experiment, SessionOptions
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError, OutOfTimeError
-from camac_dra.utils.reporting.progress import Display
+from camac_dra.utils.logger import warn_once
 from camac_dra.utils.time_limit import check_time_left, time_limit
 from tests.environment import heavy_simulators
 from tests.training import watched_simulators
 from tests.training.small_runs import event_steps
-from tests.training.test_foreign_training import foreign
+from tests.training.test_third_party_training import third_party
 from tests.training.watched_simulators import LENGTH
 
 HERE = watched_simulators.__name__
@@ -78,13 +78,15 @@ def on(actors: list[Any]) -> Any:
     return spreading.spreading(WORKERS, lambda: actors)
 
 
-def simulator(log: Path, **options: Any) -> ForeignFactory:
-    return ForeignFactory(f"{HERE}.Watched", {"log": str(log), **options}, LENGTH)
+def simulator(log: Path, **options: Any) -> ThirdPartyFactory:
+    return ThirdPartyFactory(f"{HERE}.Watched", {"log": str(log), **options}, LENGTH)
 
 
 def watched(log: Path, name: str = "Watched", options: Any = None, **settings: Any) -> Any:
     options = {"log": str(log), **(options or {})}
-    return foreign(log.parent, f"{HERE}.{name}", LENGTH + 1, environment__factory_options=options, **settings)
+    return third_party(
+        log.parent, f"{HERE}.{name}", LENGTH + 1, environment__factory_options=options, **settings
+    )
 
 
 def as_text(comparison: Any) -> str:
@@ -165,7 +167,7 @@ def test_slow_episodes_are_recognised_from_their_first_steps(actors, log):
 
 
 def test_episodes_that_random_play_ends_early_count_at_their_limit(actors, log):
-    factory = ForeignFactory(simulator(log).path, {"log": str(log), "pause": 0.002}, 1000)
+    factory = ThirdPartyFactory(simulator(log).path, {"log": str(log), "pause": 0.002}, 1000)
     with on(actors):
         rows.PolicyRow(factory, 2, 0, RandomPolicy()).plan()
         assert spreading.current_queue().waiting
@@ -238,11 +240,11 @@ def test_state_and_recordings_stay_in_the_main_process(actors, log, caplog):
 def test_simulator_with_one_instance_per_process_reaches_workers_only_in_its_own(actors, caplog, monkeypatch):
     path = f"{heavy_simulators.__name__}.OneEngine"
     with spreading.spreading(WORKERS, lambda: pytest.fail("asked for workers")):
-        expected = run_baseline("best", heavy_simulators.load_is_high, ForeignFactory(path, {}, 4), 2, 0)
+        expected = run_baseline("best", heavy_simulators.load_is_high, ThirdPartyFactory(path, {}, 4), 2, 0)
     assert "To use the workers, set environment.own_process" in caplog.text
     monkeypatch.setattr(rows.BaselineRow, "_play_whole", lambda _: pytest.fail("played here"))
     with on(actors):
-        apart = ForeignFactory(path, {}, 4, process_timeout=60.0)
+        apart = ThirdPartyFactory(path, {}, 4, process_timeout=60.0)
         np.testing.assert_array_equal(
             run_baseline("best", heavy_simulators.load_is_high, apart, 2, 0).returns, expected.returns
         )

@@ -10,6 +10,8 @@ import pytest
 import torch
 from gymnasium import spaces
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 from camac_dra.models import acting, stacking
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.stacking import can_stack, plan_stacks
@@ -17,9 +19,7 @@ from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import learner_class_for
 from camac_dra.training.algorithms.ppo import PPO, PolicyGradient
 from camac_dra.training.environments import vector_factory
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ModelError, TrainingDivergedError
-from camac_dra.utils.schema import Config
 from tests.training.small_algorithms import BOX, EVERYTHING, Make, learner_of
 
 GROUPS = {"policies": ("a", "b", "c"), "assignment": (1, 0, 2, 0, 1)}  # two groups of two, and one agent

@@ -8,13 +8,13 @@ from functools import partial
 
 import pytest
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.run import main
 from camac_dra.training.persistence import mirror
 from camac_dra.training.persistence.storage import stored
 from camac_dra.training.persistence.stores import Store
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, OutputError
-from camac_dra.utils.file_handler import atomic_write_text
+from camac_dra.utils.files import atomic_write_text
 from tests.real_kubernetes import eventually
 from tests.training.small_runs import SHORT_EPISODES, as_options
 

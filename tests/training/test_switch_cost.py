@@ -4,10 +4,10 @@ import numpy as np
 import pytest
 from ray.rllib.env import EnvContext
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.rllib.run_sampling import RunEnvironment
 from camac_dra.training.evaluation.tasks import task_for
-from camac_dra.utils.config.config_loader import build_config
 
 
 def task(cost):

@@ -10,15 +10,15 @@ from typing import Any
 import pytest
 
 from camac_dra import training
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.reporting.page import Finding, Page, PageSection
 from camac_dra.training.evaluation import tasks
 from camac_dra.training.evaluation.result import ComparisonResult
 from camac_dra.training.evaluation.tasks import CompetitiveTask, ThirdPartyTask, task_for
 from camac_dra.training.evaluation.tasks.baselines import select_heuristics
 from camac_dra.training.evaluation.tasks.task import Task
 from camac_dra.training.experiment import Experiment
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.reporting.page import Finding, Page, PageSection
 from tests.environment.other_apis import HERE
 from tests.priced import priced
 

@@ -9,7 +9,7 @@ import pytest
 
 from camac_dra.models.checkpoints import checkpoints_in, read_checkpoint, read_manifest, write_checkpoint
 from camac_dra.training.evaluation.tasks import task_for
-from camac_dra.training.evaluation.third_party.third_party_result import EpisodeReturns, ForeignComparison
+from camac_dra.training.evaluation.third_party.third_party_result import EpisodeReturns, ThirdPartyComparison
 from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.studies.benchmark import RESULT, RULES, Run, earned
 from tests.training.gate import JOBS, gate_config
@@ -17,12 +17,12 @@ from tests.training.gate import JOBS, gate_config
 NUM_AGENTS = JOBS + 1
 
 
-def comparison_of(**returns: list[float]) -> ForeignComparison:
+def comparison_of(**returns: list[float]) -> ThirdPartyComparison:
     rows = [
         EpisodeReturns(name, ["a", "b", "c"], np.array([row] * 2), np.ones(2))
         for name, row in returns.items()
     ]
-    return ForeignComparison(rows, 2, 0)
+    return ThirdPartyComparison(rows, 2, 0)
 
 
 def test_the_rival_and_the_verdict_follow_the_team_return() -> None:

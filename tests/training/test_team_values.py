@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 import torch
 
-from camac_dra.environment.foreign import ForeignFactory
+from camac_dra.environment.third_party import ThirdPartyFactory
 from camac_dra.models import load_policy
 from camac_dra.models.base import load_model
 from camac_dra.training.algorithm import make_algorithm
@@ -17,13 +17,13 @@ from camac_dra.training.training_loop import Status
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
 from tests.environment.other_apis import HERE, TwoStep
 from tests.training.small_runs import SignalAfter, assert_same_training, resume, train
-from tests.training.test_foreign_training import foreign
+from tests.training.test_third_party_training import third_party
 
 BOTH = pytest.mark.parametrize("kind", ["vdn", "qmix"])
 
 
 def team_config(folder, game, kind, **settings):
-    return foreign(folder, f"{HERE}.{game}", 2, model__type=kind, **settings)
+    return third_party(folder, f"{HERE}.{game}", 2, model__type=kind, **settings)
 
 
 def explored(folder, game, kind, iterations):
@@ -203,7 +203,7 @@ def test_subclass_has_the_requirements_of_its_algorithm(tmp_path, small):
 )
 def test_unsuitable_problems_are_rejected(tmp_path, game, settings, error, message):
     with pytest.raises(error, match=message):
-        check_training_setup(foreign(tmp_path, f"{HERE}.{game}", 9, model__type="qmix", **settings))
+        check_training_setup(third_party(tmp_path, f"{HERE}.{game}", 9, model__type="qmix", **settings))
 
 
 class Nested(TwoStep):
@@ -218,7 +218,7 @@ class Nested(TwoStep):
 
 
 def read_states(*states):
-    env = ForeignFactory(f"{__name__}.Nested", {"states": states}, 2)(1, 0, states=True)
+    env = ThirdPartyFactory(f"{__name__}.Nested", {"states": states}, 2)(1, 0, states=True)
     env.reset(0)
     return env.states
 

@@ -8,14 +8,14 @@ from typing import Any
 
 import pytest
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 from camac_dra.models.heuristics import HEURISTICS
 from camac_dra.run import main
 from camac_dra.training.evaluation.comparison import held_out_measures
 from camac_dra.training.evaluation.episodes import reference_points
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.training_loop import Status
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import time_limit
 
 

@@ -11,6 +11,7 @@ import pytest
 import torch
 from gymnasium import spaces
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment import Environment, Topology
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models import DQNAgent, PolicyNetwork, as_policy
@@ -20,9 +21,8 @@ from camac_dra.training import Trainer
 from camac_dra.training.algorithms.learner import Fragment
 from camac_dra.training.environments import vector_factory
 from camac_dra.training.experiment import Experiment
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelError
+from camac_dra.utils.logger import warn_once
 from tests.priced import priced
 
 AGENTS = 3

@@ -9,12 +9,12 @@ import numpy as np
 import pytest
 import torch
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config, EnvironmentConfig
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.policy_loading import load_policy, load_policy_for
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import CheckpointError
-from camac_dra.utils.schema import Config, EnvironmentConfig
 from tests.training.small_runs import train
 from tests.training.test_networks_of_all_kinds import config_of
 

@@ -15,6 +15,11 @@ from typing import Any
 import pytest
 import yaml
 
+from camac_dra.cluster.upload.packing import packed
+from camac_dra.config.code_settings import find_code_settings, iter_strings, untrusted_code
+from camac_dra.config.config_loader import ConfigLoader, apply_overrides, as_portable_dict, build_config
+from camac_dra.config.schema import Config
+from camac_dra.config.schema.reading import read_value
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models import DQNAgent, load_policy
 from camac_dra.models.checkpoints import FILES, MANIFEST, WEIGHTS, checkpoints_in, read_checkpoint
@@ -24,17 +29,12 @@ from camac_dra.run import main
 from camac_dra.training.environments import check_training_setup
 from camac_dra.training.evaluation import held_out
 from camac_dra.training.evaluation.tasks import task_for
-from camac_dra.training.evaluation.third_party.foreign import load_baselines
+from camac_dra.training.evaluation.third_party.comparison import load_baselines
 from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.initial_agents import load_initial_agents
 from camac_dra.training.starting_weights import with_starting_weights
-from camac_dra.utils.cluster.packing import packed
-from camac_dra.utils.config.code_settings import find_code_settings, iter_strings, untrusted_code
-from camac_dra.utils.config.config_loader import ConfigLoader, apply_overrides, as_portable_dict, build_config
 from camac_dra.utils.errors import CamacError, CheckpointError
 from camac_dra.utils.imports import CODE_SETTINGS, UntrustedName
-from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.reading import read_value
 
 from .small_runs import train
 from .test_untrusted_checkpoints import forge

@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 import torch
 
+from camac_dra.cluster.ray_settings import start_ray
+from camac_dra.config.config_loader import build_config
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.starting_weights import with_starting_weights
-from camac_dra.utils.cluster.ray_settings import start_ray
-from camac_dra.utils.config.config_loader import build_config
 
 pytestmark = [
     pytest.mark.filterwarnings("ignore:.*Overriding environment rllib-multi-agent-env"),

@@ -3,13 +3,13 @@
 import numpy as np
 import pytest
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.training.evaluation.allocation.allocation_result import Comparison
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
 from camac_dra.training.evaluation.episodes import EvaluationResult, Reference, evaluate, summarise
-from camac_dra.training.evaluation.third_party.foreign import EpisodeReturns, ForeignComparison
+from camac_dra.training.evaluation.third_party.comparison import EpisodeReturns, ThirdPartyComparison
 from camac_dra.training.experiment import Experiment
-from camac_dra.utils.config.config_loader import build_config
 
 VERDICTS = pytest.mark.parametrize(
     ("untrained", "rule", "expected"),
@@ -49,7 +49,7 @@ def test_third_party_win_needs_a_lead_over_untrained_agents(untrained, rule, exp
         EpisodeReturns(name, ["a"], score + np.arange(3.0)[:, None], np.ones(3))
         for name, score in scores.items()
     ]
-    verdict = ForeignComparison(rows, 3, 0).verdict
+    verdict = ThirdPartyComparison(rows, 3, 0).verdict
     assert (verdict.outcome, verdict.rival, verdict.beaten) == expected
 
 

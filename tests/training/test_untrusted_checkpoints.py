@@ -15,11 +15,11 @@ import pytest
 import torch
 import yaml
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.models import load_policy
 from camac_dra.models.checkpoints import MANIFEST, OPTIMIZER, STATE, WEIGHTS, read_checkpoint
 from camac_dra.run import main
 from camac_dra.training.experiment import Experiment
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import CheckpointError
 
 from .small_runs import train

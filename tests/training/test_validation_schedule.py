@@ -2,16 +2,16 @@
 
 import pytest
 
-from camac_dra.environment.foreign import ForeignFactory
+from camac_dra.config.config_loader import as_dict, build_config
+from camac_dra.environment.third_party import ThirdPartyFactory
 from camac_dra.models import load_policy
 from camac_dra.training.evaluation.comparison import held_out_measures
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.third_party.competition import Champion
-from camac_dra.utils.config.config_loader import as_dict, build_config
 from camac_dra.utils.errors import ConfigurationError
 from tests.environment.other_apis import HERE
 from tests.training.small_runs import SignalAfter, assert_same_training, metrics_of, resume, train
-from tests.training.test_foreign_training import foreign
+from tests.training.test_third_party_training import third_party
 
 THIRD_PARTY = {"environment.factory": "rware-tiny-2ag-v2", "environment.max_episode_length": 500}
 
@@ -19,12 +19,14 @@ THIRD_PARTY = {"environment.factory": "rware-tiny-2ag-v2", "environment.max_epis
 @pytest.fixture
 def short_run(tmp_path, monkeypatch):
     """Configure 7 iterations of 20 steps, whose validations play ``2 * episodes`` steps."""
-    monkeypatch.setattr("camac_dra.utils.schema.training.EVALUATION_INTERVAL", 2)
+    monkeypatch.setattr("camac_dra.config.schema.training.EVALUATION_INTERVAL", 2)
 
     def configure(interval, episodes, name="run"):
         training = {"num_episodes": 140, "num_envs": 10, "num_epochs": 1, "checkpoint_interval": 100}
         training |= {"evaluation_interval": interval, "evaluation_episodes": episodes, "name": name}
-        return foreign(tmp_path, length=1, **{f"training__{key}": value for key, value in training.items()})
+        return third_party(
+            tmp_path, length=1, **{f"training__{key}": value for key, value in training.items()}
+        )
 
     return configure
 
@@ -76,12 +78,12 @@ def test_costly_validation_plays_a_tenth_of_the_steps_also_after_resuming(short_
 
 @pytest.mark.slow
 def test_matchups_count_what_a_competitive_validation_plays(tmp_path, monkeypatch):
-    config = foreign(tmp_path, f"{HERE}.Nim", 5, training__num_episodes=1)
+    config = third_party(tmp_path, f"{HERE}.Nim", 5, training__num_episodes=1)
     policy = load_policy(train(config)[1])
     created = []
-    create = ForeignFactory.__call__
+    create = ThirdPartyFactory.__call__
     monkeypatch.setattr(
-        ForeignFactory, "__call__", lambda *args, **options: created.append(1) or create(*args, **options)
+        ThirdPartyFactory, "__call__", lambda *args, **options: created.append(1) or create(*args, **options)
     )
     held_out_measures(config, policy, Champion(policy, 0.0))
     assert len(created) == task_for(config).num_matchups()

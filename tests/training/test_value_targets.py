@@ -19,7 +19,7 @@ from camac_dra.training.algorithms.ppo import compute_targets
 from camac_dra.training.algorithms.transitions import n_step_transitions
 from tests.training import drawn_jobs
 from tests.training.drawn_jobs import PLANS, Jobs, reference_targets, value
-from tests.training.test_foreign_training import foreign
+from tests.training.test_third_party_training import third_party
 
 pytestmark = [
     pytest.mark.slow,
@@ -35,7 +35,7 @@ ALL = slice(None)
 
 
 def settings(kind, steps, seed, **options):
-    return foreign(
+    return third_party(
         Path("unused"),
         f"{drawn_jobs.__name__}.{kind}",
         100,

@@ -11,14 +11,14 @@ import numpy as np
 import pytest
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 from camac_dra.models.heuristics.trace_planner import TracePlanner
 from camac_dra.training.evaluation.comparison import Comparison
 from camac_dra.training.evaluation.report import build_comparison_page
 from camac_dra.training.evaluation.verdict import Verdict
 from camac_dra.training.experiment import Experiment
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import OutOfTimeError
-from camac_dra.utils.schema import Config
 from tests.priced import priced
 from tests.training.test_savings import Scripted, compared, table_text
 

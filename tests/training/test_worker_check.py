@@ -10,6 +10,8 @@ import numpy as np
 import pytest
 import ray
 
+from camac_dra.config.config_loader import build_config, scenarios
+from camac_dra.config.schema import Config
 from camac_dra.environment import Environment
 from camac_dra.models import PolicyNetwork
 from camac_dra.training import Trainer, worker_check
@@ -17,15 +19,13 @@ from camac_dra.training.environments import vector_factory
 from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.global_generators import global_generators
 from camac_dra.training.worker_check import check_workers
-from camac_dra.utils.config.config_loader import build_config, scenarios
 from camac_dra.utils.errors import WorkerStartError
-from camac_dra.utils.schema import Config
 from tests.rllib.test_third_party import EXAMPLES
 from tests.training import differing_simulators
 from tests.training.differing_simulators import LENGTH, VARIABLE
 from tests.training.gate import Gate, gate_config
-from tests.training.test_foreign_training import KNIGHTS, foreign
 from tests.training.test_placements import opened
+from tests.training.test_third_party_training import KNIGHTS, third_party
 
 pytestmark = [
     pytest.mark.slow,
@@ -62,7 +62,7 @@ def worker(ray_session: Any) -> Iterator[Any]:
 def depot(folder: Path, name: str = "Depot", **settings: Any) -> Config:
     settings = {"environment__competitive": False, "training__num_workers": 1, **settings}
     factory = f"{differing_simulators.__name__}.{name}"
-    return foreign(folder, factory, LENGTH, training__num_episodes=8, **settings)
+    return third_party(folder, factory, LENGTH, training__num_episodes=8, **settings)
 
 
 @pytest.mark.parametrize("trainer", ["own", "rllib"])
@@ -245,5 +245,5 @@ def test_no_alarm_on_a_shipped_scenario(caplog, worker, name: str) -> None:
 @pytest.mark.parametrize("factory", [*EXAMPLES, *PETTINGZOO])
 def test_no_alarm_on_a_public_example(tmp_path, caplog, worker, factory: str) -> None:
     options = {"config": EXAMPLES[factory]} if EXAMPLES.get(factory) else {}
-    check_workers(foreign(tmp_path, factory, 200, environment__factory_options=options), [worker])
+    check_workers(third_party(tmp_path, factory, 200, environment__factory_options=options), [worker])
     assert UNCHECKED not in caplog.text

@@ -12,24 +12,24 @@ import pytest
 import ray
 from ray.exceptions import ActorDiedError, RayTaskError
 
-from camac_dra.environment.foreign import ForeignFactory
+from camac_dra.config.schema import Config
+from camac_dra.environment.third_party import ThirdPartyFactory
 from camac_dra.models.checkpoints import find_checkpoint, read_checkpoint
+from camac_dra.reporting.progress import Display
 from camac_dra.run import main
 from camac_dra.training import remote_algorithm
-from camac_dra.training.evaluation.third_party.foreign import run_policy
+from camac_dra.training.evaluation.third_party.comparison import run_policy
 from camac_dra.training.evaluation.third_party.random_play import RandomPolicy
 from camac_dra.training.evaluation.workers import spreading
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.worker_start import constructor_failure, original_error
 from camac_dra.utils.errors import BusClosedError, FactoryError, FleetError, WorkerStartError
 from camac_dra.utils.imports import exit_as_error
-from camac_dra.utils.reporting.progress import Display
-from camac_dra.utils.schema import Config
 from tests.deployment.small_deployments import make_config
 from tests.deployment.test_deployment import deploy
 from tests.training import unbuildable
-from tests.training.test_foreign_training import foreign
 from tests.training.test_spreading import expensive  # noqa: F401 (a fixture)
+from tests.training.test_third_party_training import third_party
 from tests.training.unbuildable import FAILING_LINE, MESSAGE
 from tests.training.watched_simulators import LENGTH
 
@@ -52,13 +52,13 @@ def options(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> dict[str, Any]:
 
 def run_config(folder: Path, options: dict[str, Any], **settings: Any) -> Config:
     settings = {"environment__factory_options": options, "environment__competitive": False, **settings}
-    return foreign(folder / "runs", SIMULATOR, LENGTH, training__name="run", **settings)
+    return third_party(folder / "runs", SIMULATOR, LENGTH, training__name="run", **settings)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("own_process", [False, True])
 def test_the_users_exception_is_found_behind_wrappers_and_libraries(options, caplog, own_process) -> None:
-    factory = ForeignFactory(
+    factory = ThirdPartyFactory(
         SIMULATOR, options | {"spared": 0}, LENGTH, process_timeout=60 * own_process or None
     )
     with pytest.raises(FactoryError, match="raised FileNotFoundError") as caught:
@@ -85,7 +85,7 @@ def test_code_that_exits_has_failed_like_code_that_raises(tmp_path, monkeypatch,
     (tmp_path / "exits.py").write_text(f"from sys import exit\n{code}")
     monkeypatch.syspath_prepend(tmp_path)
     with pytest.raises(FactoryError, match="no licence") as caught:
-        ForeignFactory("exits.Depot", {}, LENGTH).make()
+        ThirdPartyFactory("exits.Depot", {}, LENGTH).make()
     sys.modules.pop("exits", None)
     trace = "".join(traceback.format_exception(caught.value))
     assert (
@@ -102,7 +102,7 @@ def test_a_worker_that_ray_terminates_in_a_constructor_still_exits() -> None:
 
 def test_a_missing_module_is_named_without_a_line_of_ours() -> None:
     with pytest.raises(FactoryError, match="cannot import") as caught:
-        ForeignFactory("absent.Depot", {}, LENGTH).make()
+        ThirdPartyFactory("absent.Depot", {}, LENGTH).make()
     trace = "".join(traceback.format_exception(caught.value))
     assert original_error(trace) == "ModuleNotFoundError: No module named 'absent'"
 
@@ -177,7 +177,7 @@ def test_an_evaluation_ends_if_a_worker_cannot_build_the_simulator(tmp_path, opt
         pytest.raises(WorkerStartError, match=f"^an evaluation worker {MESSAGE}"),
         spreading.evaluation_workers(2, run_config(tmp_path, options), None, Display()),
     ):
-        run_policy(RandomPolicy(), ForeignFactory(SIMULATOR, options, LENGTH), 5, 0)
+        run_policy(RandomPolicy(), ThirdPartyFactory(SIMULATOR, options, LENGTH), 5, 0)
 
 
 @pytest.mark.slow

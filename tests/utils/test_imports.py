@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from camac_dra.environment.foreign import ForeignFactory
-from camac_dra.utils.config.config_loader import import_callable
+from camac_dra.config.config_loader import import_callable
+from camac_dra.environment.third_party import ThirdPartyFactory
 from camac_dra.utils.errors import CheckpointError
 from camac_dra.utils.imports import UntrustedName, importing_only
 
@@ -22,10 +22,10 @@ QUALIFIED_IMPORTERS = {"eval", "exec", "gymnasium.make", "gymnasium.make_vec", "
 REASONS = {
     "migrations/simulators.py": "the modules of its own table",
     "utils/imports.py": "checks the name",
-    "environment/foreign/factory.py": "calls check_importable first",
+    "environment/third_party/factory.py": "calls check_importable first",
     "training/studies/search.py": "Ray Tune's own state, of which the manual warns",
     "utils/child_main.py": "a module of this package, which the parent process names",
-    "deployment/plants/guard_process.py": "a function of this package, which the parent process names",
+    "apps/plants/guard_process.py": "a function of this package, which the parent process names",
     **dict.fromkeys(
         [
             "deployment/runtime/deployment.py",
@@ -35,7 +35,7 @@ REASONS = {
             "training/algorithms/learner.py",
             "training/online_learning.py",
             "training/studies/benchmark.py",
-            "utils/applications.py",
+            "utils/entry_points.py",
         ],
         "the name comes from a table in this package",
     ),
@@ -82,6 +82,6 @@ def test_a_block_imports_only_the_given_names_and_the_packages_own() -> None:
     "name", ["json.loads", "camac_dra.run.main", "CartPole-v1", "json:Game-v0", "mpe2.simple_spread_v3.env"]
 )
 def test_an_untrusted_name_is_refused_in_other_processes_too(name: str) -> None:
-    factory = pickle.loads(pickle.dumps(copy.deepcopy(ForeignFactory(UntrustedName(name)))))
+    factory = pickle.loads(pickle.dumps(copy.deepcopy(ThirdPartyFactory(UntrustedName(name)))))
     with pytest.raises(CheckpointError, match=r"not trusted\. To trust the whole checkpoint, pass --trust"):
         factory.make()

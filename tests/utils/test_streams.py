@@ -11,9 +11,9 @@ import pytest
 from rich.console import Console
 from rich.table import Table
 
-from camac_dra.utils.__main__ import main
-from camac_dra.utils.command_line import run_command
-from camac_dra.utils.reporting.progress import Display, show
+from camac_dra.config.command_line import run_command
+from camac_dra.config.commands import main
+from camac_dra.reporting.progress import Display, show
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs /dev/full and Linux's terminals")
 

@@ -1,12 +1,12 @@
 """A hypothetical for the ``gpu_carbon`` scenario: the saving if each day's carbon were known in advance."""
 
+from camac_dra.config.schema import Config
+from camac_dra.config.schema.traces import DAY_AHEAD
 from camac_dra.environment.heuristic import RequestPolicy
+from camac_dra.reporting.page import PageSection
 from camac_dra.training.evaluation.allocation.savings import OPTIMUM, Saving, Savings
 from camac_dra.training.evaluation.allocation.savings_text import cost_change, percent
 from camac_dra.training.evaluation.episodes import evaluate_held_out
-from camac_dra.utils.reporting.page import PageSection
-from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.traces import DAY_AHEAD
 
 
 def day_ahead_section(policy: RequestPolicy, config: Config, savings: Savings) -> PageSection:

@@ -18,6 +18,9 @@ import numpy as np
 import pandas as pd
 from pydantic import Field
 
+from camac_dra.config.schema.base import Count, Positive, Section, setting
+from camac_dra.config.schema.environment import EnvironmentConfig
+from camac_dra.config.schema.traces import PublicationSchedule
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import World
 from camac_dra.environment.dynamics.publication import Publication
@@ -25,9 +28,6 @@ from camac_dra.environment.dynamics.queues import CostUnit, Draw, Queues
 from camac_dra.environment.dynamics_api import Records, take_rows
 from camac_dra.environment.state import Past
 from camac_dra.utils.errors import ConfigurationError, check_one_of, counted
-from camac_dra.utils.schema.base import Count, Positive, Section, setting
-from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.schema.traces import PublicationSchedule
 
 _DATA = Path(__file__).parents[2] / "environment" / "data"
 _HOURS = 24

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import ArrayLike
 
-from camac_dra.utils.schema.base import SECONDS
+from camac_dra.config.schema.base import SECONDS
 
 NO_LIMIT = 365.0 * SECONDS["d"]  # the time limit that Slurm records for a job without one
 JOB = np.dtype(

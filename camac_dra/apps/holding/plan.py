@@ -12,8 +12,8 @@ from camac_dra.apps.holding.estimate import Estimate
 from camac_dra.apps.planning.inputs import Case
 from camac_dra.apps.planning.phrases import align_columns, format_amount, format_hours
 from camac_dra.apps.planning.report import WIDTH, CapacityPlan
+from camac_dra.reporting.page import MAIN_SERIES, Curves, Finding, Line, PageSection, PageTable
 from camac_dra.tables.cells.timestamps import HOUR
-from camac_dra.utils.reporting.page import MAIN_SERIES, Curves, Finding, Line, PageSection, PageTable
 
 _ASSUMPTIONS = (
     "Every busy unit draws the same power, and idle units draw nothing.",

@@ -10,8 +10,8 @@ from camac_dra.apps.holding.outlook import Observer
 from camac_dra.apps.holding.policy import WAIT_COST, decide
 from camac_dra.apps.holding.prices import HORIZON
 from camac_dra.apps.planning.backfilling import EasyPool, EasyScheduler
+from camac_dra.apps.planning.demand.rows.jobs import scheduling_limits
 from camac_dra.tables.cells.timestamps import HOUR
-from camac_dra.tables.rows.jobs import scheduling_limits
 
 _QUEUE_DEPTH = 2_000  # jobs in a snapshot; an overloaded pool's whole queue would make the replay quadratic
 

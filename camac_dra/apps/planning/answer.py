@@ -8,6 +8,7 @@ from functools import cached_property
 import numpy as np
 
 from camac_dra.apps.planning.capacity import Need
+from camac_dra.apps.planning.demand.inference.units import Measure
 from camac_dra.apps.planning.inputs import YEAR, Case
 from camac_dra.apps.planning.learning import TRAINING_FRACTION
 from camac_dra.apps.planning.progress import StageProgress
@@ -15,7 +16,6 @@ from camac_dra.apps.planning.queues import TINY, QueueOutcome, Work, simulate_qu
 from camac_dra.apps.planning.rules import SHARING_RULES
 from camac_dra.apps.planning.simulators import PausableWork, Simulator, WholeJobs, service_level
 from camac_dra.tables.cells.timestamps import DAY, HOUR
-from camac_dra.tables.inference.units import Measure
 from camac_dra.utils.errors import ConfigurationError
 
 _DEFAULT_GROWTH = 10.0  # default demand growth, in per cent

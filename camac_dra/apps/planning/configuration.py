@@ -8,11 +8,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from camac_dra.tables.demand import Demand
-from camac_dra.tables.prices.alignment import Prices
-from camac_dra.utils.config.config_file import inline_yaml
+from camac_dra.apps.planning.demand.prices import Prices
+from camac_dra.apps.planning.demand.series import Demand
+from camac_dra.config.config_file import inline_yaml
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.file_handler import atomic_write_bytes, atomic_write_text
+from camac_dra.utils.files import atomic_write_bytes, atomic_write_text
 from camac_dra.utils.job_paths import persistent_output_path
 
 CORRECTIONS = """\

@@ -12,18 +12,19 @@ from typing import Any
 
 import numpy as np
 
+from camac_dra.apps.planning.demand.inference.units import POWER, Measure, Unit
+from camac_dra.apps.planning.demand.reading import read_demand
+from camac_dra.apps.planning.demand.rows.jobs import JobLog
+from camac_dra.apps.planning.demand.series import Demand
+from camac_dra.apps.planning.demand.step_length import AUTO
 from camac_dra.apps.planning.queues import Work
 from camac_dra.apps.planning.quotas import Quotas, read_quotas, resources_with_quotas
 from camac_dra.apps.planning.whole_jobs import Jobs
-from camac_dra.tables import Columns, Demand, read_demand
+from camac_dra.config.schema.base import SECONDS, in_seconds, in_steps
 from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.inference.steps import format_step
-from camac_dra.tables.inference.units import POWER, Measure, Unit
-from camac_dra.tables.options import NONE
-from camac_dra.tables.rows.jobs import JobLog
-from camac_dra.tables.step_length import AUTO
+from camac_dra.tables.options import NONE, Columns
 from camac_dra.utils.errors import ConfigurationError, TraceError, check_one_of, float_or_nan
-from camac_dra.utils.schema.base import SECONDS, in_seconds, in_steps
 
 _GPU_TEAMS = Path(__file__).parents[2] / "environment" / "data" / "gpu_teams"
 YEAR = 365 * SECONDS["d"]

@@ -5,12 +5,11 @@ from collections.abc import Iterator
 import numpy as np
 
 from camac_dra.apps.planning.answer import Question, ResourcePlan
+from camac_dra.apps.planning.demand.inference.units import Measure
 from camac_dra.apps.planning.inputs import Case
 from camac_dra.apps.planning.phrases import format_money, format_number, format_wait, unit_name
 from camac_dra.apps.planning.words import TITLES, cautions, headline, table_headings, table_rows
-from camac_dra.tables.inference.units import Measure
-from camac_dra.utils.errors import counted
-from camac_dra.utils.reporting.page import (
+from camac_dra.reporting.page import (
     BASELINE_SERIES,
     MAIN_SERIES,
     OTHER_SERIES,
@@ -20,6 +19,7 @@ from camac_dra.utils.reporting.page import (
     PageSection,
     PageTable,
 )
+from camac_dra.utils.errors import counted
 
 _SMALL_SAVING_RATIO = 0.95  # fraction of the fixed-share capacity above which pooling saves little
 _MAX_PLOTTED_MULTIPLE = 4.0  # multiple of the recommended capacity up to which the current one is plotted

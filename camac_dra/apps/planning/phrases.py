@@ -3,10 +3,10 @@
 import math
 from collections.abc import Iterator, Sequence
 
+from camac_dra.apps.planning.demand.inference.units import UNITS, Measure
 from camac_dra.apps.planning.inputs import Case
 from camac_dra.tables.cells.timestamps import DAY, HOUR
 from camac_dra.tables.inference.steps import format_step
-from camac_dra.tables.inference.units import UNITS, Measure
 from camac_dra.tables.options import ROWS
 
 _LARGE = ((1e12, "trillion"), (1e9, "billion"), (1e6, "million"))

@@ -8,13 +8,14 @@ from zoneinfo import ZoneInfo
 import numpy as np
 import pandas as pd
 
+from camac_dra.apps.planning.demand.prices import Prices
+from camac_dra.apps.planning.demand.series import Demand
+from camac_dra.apps.planning.demand.time_zones import local_times
+from camac_dra.config.schema.traces import ALWAYS
 from camac_dra.tables.cells.headings import words
 from camac_dra.tables.cells.timestamps import DAY, HOUR
-from camac_dra.tables.demand import Demand
-from camac_dra.tables.prices.alignment import Prices
 from camac_dra.tables.prices.series import PriceTable
-from camac_dra.tables.prices.time_zones import local_times, wall_clock
-from camac_dra.utils.schema.traces import ALWAYS
+from camac_dra.tables.prices.time_zones import wall_clock
 
 _NOT_DAY_AHEAD = re.compile(r"\b(carbon|co2?|emissions?|intensity|moer|rt|real ?time|imbalance|rrp)\b")
 _MARKET_PERIODS = (900.0, 1800.0, HOUR)  # seconds

@@ -7,12 +7,13 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from camac_dra.apps.planning.demand.series import Demand
 from camac_dra.apps.planning.quota_headings import Match, match_resource
 from camac_dra.apps.planning.quota_sheet import Fields, QuotaSheet, has_numbers
 from camac_dra.apps.planning.quota_totals import QuotaRow, is_named_total
-from camac_dra.tables import Demand, Kind
 from camac_dra.tables.cells.headings import has_topic, is_calendar
 from camac_dra.tables.cells.texts import abridge
+from camac_dra.tables.columns import Kind
 from camac_dra.tables.slurm import is_sacct
 from camac_dra.utils.errors import TraceError, did_you_mean
 

@@ -8,13 +8,12 @@ from pathlib import Path
 import numpy as np
 import pyarrow as pa
 
-from camac_dra.tables import Kind
 from camac_dra.tables.cells.headings import has_topic
 from camac_dra.tables.cells.texts import abridge
-from camac_dra.tables.columns import Column, parse_columns
+from camac_dra.tables.columns import Column, Kind, parse_columns
 from camac_dra.tables.io.files import Cells
+from camac_dra.tables.text.decimals import REMEDY, Clues, DecimalRule
 from camac_dra.utils.errors import TraceError
-from camac_dra.utils.tabular.decimals import REMEDY, Clues, DecimalRule
 
 Fields = list[tuple[str, list[str]]]  # the heading and the cells (J,) of each column
 

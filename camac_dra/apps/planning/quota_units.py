@@ -6,12 +6,12 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
+from camac_dra.apps.planning.demand.inference.units import POWER
+from camac_dra.apps.planning.demand.series import Demand
 from camac_dra.apps.planning.quota_headings import Match, match_resource
-from camac_dra.tables import Demand
 from camac_dra.tables.cells.headings import has_topic, unit_time
 from camac_dra.tables.cells.timestamps import DAY, HOUR
 from camac_dra.tables.inference.steps import format_step
-from camac_dra.tables.inference.units import POWER
 from camac_dra.tables.io.files import Cells
 from camac_dra.utils.errors import TraceError
 

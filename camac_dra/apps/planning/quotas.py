@@ -6,12 +6,12 @@ from pathlib import Path
 
 import numpy as np
 
+from camac_dra.apps.planning.demand.series import Demand
 from camac_dra.apps.planning.quota_file import covered_resources, read_rows
 from camac_dra.apps.planning.quota_headings import Match, match_resource
 from camac_dra.apps.planning.quota_sheet import arrange_by_team
 from camac_dra.apps.planning.quota_totals import QuotaRow, drop_totals
 from camac_dra.apps.planning.quota_units import check_no_period_column, infer_quota_unit
-from camac_dra.tables import Demand
 from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.io.files import Cells, read_cells
 from camac_dra.utils.errors import TraceError

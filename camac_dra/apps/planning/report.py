@@ -10,6 +10,9 @@ from typing import Any
 
 from camac_dra.apps.planning.answer import Question, ResourcePlan, count_stages, plan_resource
 from camac_dra.apps.planning.configuration import CORRECTIONS
+from camac_dra.apps.planning.demand.inference.units import Measure
+from camac_dra.apps.planning.demand.series import Demand
+from camac_dra.apps.planning.demand.step_length import AUTO
 from camac_dra.apps.planning.inputs import EXAMPLES, Case, Source, build_case, load_demand, resolve_example
 from camac_dra.apps.planning.page import build_finding
 from camac_dra.apps.planning.phrases import align_columns, as_arguments, unit_name
@@ -17,14 +20,12 @@ from camac_dra.apps.planning.progress import Screen
 from camac_dra.apps.planning.rules import POOL, SHARING_RULES
 from camac_dra.apps.planning.simulators import WholeJobs
 from camac_dra.apps.planning.words import cautions, caveats, headline, table_headings, table_rows
-from camac_dra.tables import Columns, Demand
-from camac_dra.tables.inference.units import Measure
-from camac_dra.tables.step_length import AUTO
-from camac_dra.utils.command_line import module_command
-from camac_dra.utils.config.config_file import inline_yaml
-from camac_dra.utils.file_handler import atomic_write_bytes, json_bytes
+from camac_dra.config.command_line import module_command
+from camac_dra.config.config_file import inline_yaml
+from camac_dra.reporting.page import Finding, Page
+from camac_dra.tables.options import Columns
+from camac_dra.utils.files import atomic_write_bytes, json_bytes
 from camac_dra.utils.job_paths import runs_folder
-from camac_dra.utils.reporting.page import Finding, Page
 
 WIDTH = 100  # console line width, in characters
 _NEXT_STEP = (

@@ -5,6 +5,7 @@ import math
 import numpy as np
 
 from camac_dra.apps.planning.answer import Question, ResourcePlan
+from camac_dra.apps.planning.demand.inference.units import POWER, Measure
 from camac_dra.apps.planning.inputs import Case
 from camac_dra.apps.planning.phrases import (
     format_amount,
@@ -19,7 +20,6 @@ from camac_dra.apps.planning.queues import TINY
 from camac_dra.apps.planning.rules import POOL, SHARING_RULES
 from camac_dra.apps.planning.simulators import JOBS_FIXED, JOBS_POOL, WholeJobs
 from camac_dra.tables.cells.timestamps import HOUR
-from camac_dra.tables.inference.units import POWER, Measure
 
 _MIN_TREND = 0.05  # relative change from the first weeks to the last above which a trend is reported
 _CAPPED_SHARE = 0.02  # share of steps exactly at quota above which demand looks capped, if no team exceeds it

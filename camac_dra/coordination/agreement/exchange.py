@@ -23,6 +23,8 @@ from typing import Any
 
 import numpy as np
 
+from camac_dra.config.schema import CoordinationConfig
+from camac_dra.config.schema.base import NonNegative, Probability, Section, Seed
 from camac_dra.coordination.agreement.protocols import OBJECTIVES, Partners
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.environment.allocation.constraints import Constraints
@@ -30,8 +32,6 @@ from camac_dra.environment.allocation.groups import FloatArray
 from camac_dra.environment.allocation.market import PRICES, Clearing
 from camac_dra.environment.topology import Topology
 from camac_dra.utils.errors import ActionError
-from camac_dra.utils.schema import CoordinationConfig
-from camac_dra.utils.schema.base import NonNegative, Probability, Section, Seed
 
 TOPIC = "demand"
 """The bus topic on which the demand tables are published."""

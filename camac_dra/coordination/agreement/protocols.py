@@ -19,13 +19,13 @@ from typing import Any
 
 import numpy as np
 
+from camac_dra.config.schema import Config, CoordinationConfig, EnvironmentConfig
+from camac_dra.config.validation import validated
 from camac_dra.environment.agreement import AGREEMENTS, Agreement, AgreementContext, PriceAgreement
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.groups import FloatArray
 from camac_dra.environment.topology import Topology
-from camac_dra.utils.config.validation import validated
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema import Config, CoordinationConfig, EnvironmentConfig
 
 FLOAT_BYTES = 8
 OBJECTIVES = AGREEMENTS

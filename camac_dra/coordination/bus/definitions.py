@@ -17,7 +17,7 @@ import pickle
 import weakref
 from typing import Any
 
-from camac_dra.utils.cluster.ray_internals import definition_id, is_pickled_by_reference, known_definition
+from camac_dra.cluster.ray_internals import definition_id, is_pickled_by_reference, known_definition
 
 _pickled_classes: weakref.WeakKeyDictionary[type, bytes] = weakref.WeakKeyDictionary()
 

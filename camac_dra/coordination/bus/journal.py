@@ -35,7 +35,7 @@ from camac_dra.coordination.bus.locks import interrupt_safe
 from camac_dra.coordination.bus.wire import EnvelopeRun, RawEnvelope
 from camac_dra.migrations import journal as legacy
 from camac_dra.utils.errors import JournalError, MessageError
-from camac_dra.utils.file_handler import StrPath
+from camac_dra.utils.files import StrPath
 
 SUFFIX = ".sqlite"
 SYNC_SECONDS = 30.0

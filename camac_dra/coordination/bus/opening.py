@@ -24,7 +24,7 @@ from camac_dra.utils.errors import (
     check_integer,
     check_number,
 )
-from camac_dra.utils.file_handler import StrPath
+from camac_dra.utils.files import StrPath
 from camac_dra.utils.machine import available_cores
 
 if TYPE_CHECKING:
@@ -85,9 +85,9 @@ def _start_shards(count: int, seconds: float) -> RayTransport:
     """Start ``count`` shard actors, and Ray if necessary; see `ensure_ray`."""
     import ray
 
+    from camac_dra.cluster.ray_settings import ensure_ray, pinned_actor_options
     from camac_dra.coordination.bus.ray_transport import RayTransport
     from camac_dra.coordination.bus.shard_actor import ShardActor
-    from camac_dra.utils.cluster.ray_settings import ensure_ray, pinned_actor_options
 
     started_ray = not ray.is_initialized()
     ensure_ray()

@@ -17,7 +17,7 @@ import time
 import weakref
 from collections.abc import Callable, Iterator
 
-from camac_dra.utils.cluster.ray_internals import call_before_disconnect
+from camac_dra.cluster.ray_internals import call_before_disconnect
 
 DRAIN_SECONDS = 30.0  # longer than any single call of the bus to Ray
 CHECK_SECONDS = 0.005

@@ -16,6 +16,8 @@ from pathlib import Path
 import numpy as np
 import torch
 
+from camac_dra.config.config_loader import as_yaml
+from camac_dra.config.schema import Config
 from camac_dra.deployment.learning.background import LearningProgress
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.checkpoints import (
@@ -30,10 +32,8 @@ from camac_dra.models.files import reporting_corruption, tensors_to_arrays
 from camac_dra.training.online.learner import LearnerState, OnlineSettings
 from camac_dra.training.online_learning import make_online_learner
 from camac_dra.training.persistence.run_directory import CheckpointStore, lock_directory
-from camac_dra.utils.config.config_loader import as_yaml
 from camac_dra.utils.errors import CheckpointError
-from camac_dra.utils.file_handler import writable_directory
-from camac_dra.utils.schema import Config
+from camac_dra.utils.files import writable_directory
 
 LEARNED = "learned"  # in the deployment's log folder
 ONLINE_LEARNING_CAVEAT = (

@@ -6,11 +6,11 @@ from typing import Any
 
 import numpy as np
 
+from camac_dra.config.config_file import parse_yaml
+from camac_dra.config.schema.base import NonNegative
+from camac_dra.config.validation import checked
 from camac_dra.coordination.agreement import MessageFaults
-from camac_dra.utils.config.config_file import parse_yaml
-from camac_dra.utils.config.validation import checked
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema.base import NonNegative
 
 
 class ChaosSpec(MessageFaults):

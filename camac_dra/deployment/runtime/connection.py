@@ -4,16 +4,25 @@ import logging
 import math
 from contextlib import ExitStack
 
+from camac_dra.config.config_loader import import_callable
+from camac_dra.config.schema.environment import EnvironmentConfig
+from camac_dra.coordination.live_price import PriceSchedule, PriceSource
 from camac_dra.coordination.plant import MeasuredPlant, Plant, SimulatedPlant
 from camac_dra.coordination.training_clock import TrainingClock
-from camac_dra.deployment.plants import PLANTS, SCHEDULER_PREFIXES, KubernetesPlant
-from camac_dra.deployment.plants.price_file import PriceFile
 from camac_dra.deployment.runtime.plant_thread import CLOSE_TIMEOUT, PlantThread
-from camac_dra.utils.config.config_loader import import_callable
+from camac_dra.utils.entry_points import load_entry_point
 from camac_dra.utils.errors import CamacError, ConfigurationError, PlantError
-from camac_dra.utils.schema.environment import EnvironmentConfig
 
 _log = logging.getLogger(__name__)
+
+_Prices = tuple[PriceSource, PriceSchedule]
+SCHEDULER_PREFIXES = ("slurm", "kubernetes-jobs")
+"""The ``--plant`` prefixes of batch schedulers, whose adapters are in ``apps/holding/schedulers/``."""
+
+
+def is_scheduler(plant: str | None) -> bool:
+    """Return whether a value of ``--plant`` names a batch scheduler."""
+    return plant is not None and plant.partition(":")[0] in SCHEDULER_PREFIXES
 
 
 def open_plant(
@@ -86,8 +95,8 @@ def _check_eviction(plant: str | None, shadow: bool) -> None:
         )
 
 
-def _open_prices(price_file: str, plant: str | None, environment: EnvironmentConfig) -> PriceFile:
-    """Open the ``--price`` file; raise `ConfigurationError` if it is unreadable or would be unused."""
+def _open_prices(price_file: str, plant: str | None, environment: EnvironmentConfig) -> _Prices:
+    """Open ``--price`` as a `PriceFile`; raise `ConfigurationError` if it is unreadable or unused."""
     if plant is None:
         raise ConfigurationError(
             "--price: needs --plant. Without --plant, deploy runs a simulation on the held-out data and uses "
@@ -98,13 +107,14 @@ def _open_prices(price_file: str, plant: str | None, environment: EnvironmentCon
             "--price: the agents were trained with no price trace, so they cannot respond to prices. "
             "Omit --price, or retrain with a configuration created by `init --price FILE`"
         )
-    return PriceFile(price_file, environment, TrainingClock.of(environment))
+    file = load_entry_point("PriceFile")(price_file, environment, TrainingClock.of(environment))
+    return file.read, file.schedule
 
 
-def _connect_price(plant: MeasuredPlant, prices: PriceFile | None, reads_price: bool) -> None:
+def _connect_price(plant: MeasuredPlant, prices: _Prices | None, reads_price: bool) -> None:
     """Make the plant read the user's price file, or else check that it reports any price that is needed."""
     if prices is not None:
-        plant.set_price_source(prices.read, prices.schedule)
+        plant.set_price_source(*prices)
     elif reads_price and plant.env.config.dynamics.has_price_trace and not plant.reports_price:
         raise ConfigurationError(
             "--plant: reports no price, but this policy responds to prices. Add --price FILE, or have the "
@@ -139,8 +149,9 @@ def _match_training_step(plant: MeasuredPlant, interval: float) -> None:
 def _open_builtin_plant(path: str, environment: EnvironmentConfig, interval: float, evict: bool) -> Plant:
     """Open a built-in plant. ``path`` has the form ``KIND:ADDRESS``, where KIND is a key of `PLANTS`."""
     kind, _, address = path.partition(":")
-    if kind not in PLANTS:
-        prefixes = ", ".join(f"{name}:..." for name in (*PLANTS, *SCHEDULER_PREFIXES))
+    plants = load_entry_point("PLANTS")
+    if kind not in plants:
+        prefixes = ", ".join(f"{name}:..." for name in (*plants, *SCHEDULER_PREFIXES))
         raise ConfigurationError(
             f"--plant: must be an address ({prefixes}) or the dotted path of a Python function that creates "
             f"a plant, got {kind}:"
@@ -149,8 +160,8 @@ def _open_builtin_plant(path: str, environment: EnvironmentConfig, interval: flo
         interval = TrainingClock.of(environment).step_seconds or 0.0
     try:
         if evict:
-            return KubernetesPlant(address, environment, interval, evict=True)
-        return PLANTS[kind](address, environment, interval)
+            return plants[kind](address, environment, interval, evict=True)
+        return plants[kind](address, environment, interval)
     except PlantError as error:
         raise ConfigurationError(f"--plant: {error}") from None
 

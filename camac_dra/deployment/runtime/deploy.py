@@ -12,6 +12,11 @@ from typing import Any
 import numpy as np
 import ray
 
+from camac_dra.cluster.ray_session import ray_session
+from camac_dra.cluster.ray_settings import pinned_actor_options
+from camac_dra.config.schema import Config, EnvironmentConfig
+from camac_dra.config.schema.algorithms import BIDDING_SPECS
+from camac_dra.config.schema.observations import observer_spec
 from camac_dra.coordination.agent import Agent
 from camac_dra.coordination.plant import MeasuredPlant, Plant
 from camac_dra.coordination.plant_history import HISTORY_FILE
@@ -28,20 +33,19 @@ from camac_dra.deployment.runtime.third_party.report import ThirdPartyDeployed
 from camac_dra.deployment.runtime.user_agents.host import AgentSpec
 from camac_dra.deployment.runtime.user_agents.loading import agent_path, load_agent_class
 from camac_dra.environment.dynamics_api import dynamics_class, fit_to_data
-from camac_dra.environment.foreign import ForeignFactory, ThirdPartyEnvironment
 from camac_dra.environment.heuristic import Heuristic
+from camac_dra.environment.third_party import ThirdPartyEnvironment, ThirdPartyFactory
 from camac_dra.models.acting import JointPolicy, action_mode_notes
 from camac_dra.models.checkpoints import find_checkpoint
 from camac_dra.models.heuristics import PRICE_HEURISTICS, make_heuristic
 from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.models.run_status import describe_unfit
+from camac_dra.reporting.progress import EventWriter, StopRequest
 from camac_dra.training.evaluation.cut_off import cut_off_shares
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.third_party.own_end import find_cut_off
 from camac_dra.training.global_generators import preserved_global_generators
 from camac_dra.training.online_learning import learns_online, make_online_settings
-from camac_dra.utils.cluster.ray_session import ray_session
-from camac_dra.utils.cluster.ray_settings import pinned_actor_options
 from camac_dra.utils.errors import (
     AgentError,
     CamacError,
@@ -54,11 +58,7 @@ from camac_dra.utils.errors import (
     check_integer,
     counted,
 )
-from camac_dra.utils.file_handler import StrPath, writable_directory
-from camac_dra.utils.reporting.progress import EventWriter, StopRequest
-from camac_dra.utils.schema import Config, EnvironmentConfig
-from camac_dra.utils.schema.algorithms import BIDDING_SPECS
-from camac_dra.utils.schema.observations import observer_spec
+from camac_dra.utils.files import StrPath, writable_directory
 
 _ALLOCATION_OPTIONS = {  # why each does not apply to a third-party environment
     "--learn": "only agents that bid for resources can learn while they are deployed",
@@ -290,7 +290,7 @@ def _deploy_third_party(config: Config, request: Request, say: Callable[[str], N
     episodes = deployed.summary.episodes
     probe = deployed.simulated and deployed.finished
     cut_off = find_cut_off(
-        ForeignFactory.of(problem), len(cut_off_shares(episodes)), len(episodes), probe=probe
+        ThirdPartyFactory.of(problem), len(cut_off_shares(episodes)), len(episodes), probe=probe
     )
     return replace(deployed, cut_off=cut_off)
 

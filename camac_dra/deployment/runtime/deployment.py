@@ -14,6 +14,8 @@ from typing import Any
 import numpy as np
 import ray
 
+from camac_dra.config.schema import CoordinationConfig
+from camac_dra.config.schema.observations import observer_spec
 from camac_dra.coordination.agreement import OBJECTIVES, agreement_for
 from camac_dra.coordination.plant import Effect, Plant, PlantState, SimulatedPlant
 from camac_dra.deployment.learning.store import LearningStore
@@ -35,8 +37,6 @@ from camac_dra.models.acting import JointPolicy
 from camac_dra.models.heuristics import PRICE_HEURISTICS
 from camac_dra.training.evaluation.tasks.priced import at_once_rule
 from camac_dra.utils.errors import AgentError, FleetError, PlantError, check_instance, check_one_of
-from camac_dra.utils.schema import CoordinationConfig
-from camac_dra.utils.schema.observations import observer_spec
 
 __all__ = ["Deployment", "Options"]
 

@@ -16,6 +16,7 @@ import ray
 import torch
 from gymnasium import spaces
 
+from camac_dra.config.schema import CoordinationConfig, EnvironmentConfig
 from camac_dra.coordination.agreement import Channel, CommunicationCost, MessageFaults
 from camac_dra.coordination.bus.pickling import dumps
 from camac_dra.coordination.message_bus import MessageBus
@@ -30,7 +31,6 @@ from camac_dra.models.deciding import Decider, Heard, SilentDecider, sums_messag
 from camac_dra.training.online.learner import LearnerState, OnlineSettings
 from camac_dra.utils.imports import exit_as_error
 from camac_dra.utils.machine import keep_freed_memory
-from camac_dra.utils.schema import CoordinationConfig, EnvironmentConfig
 
 _MESSAGE_TIME_SHARE = 0.5  # fraction of a decision's time budget for exchanging learned messages
 

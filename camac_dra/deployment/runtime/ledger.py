@@ -19,8 +19,8 @@ from camac_dra.coordination.plant import Effect, PlantState
 from camac_dra.deployment.runtime.decision import ABSENT, FALLBACKS, Decision
 from camac_dra.environment.allocation.groups import Groups
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.utils.file_handler import output_errors
-from camac_dra.utils.reporting.reports import escape_csv_cell
+from camac_dra.reporting.reports import escape_csv_cell
+from camac_dra.utils.files import output_errors
 
 FILE = "decisions.csv"
 COLUMNS = "time step agent resource wanted asked granted limit used decided_by price seconds".split()  # noqa: SIM905

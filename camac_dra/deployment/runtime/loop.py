@@ -13,6 +13,7 @@ from typing import Any, Self
 
 import numpy as np
 
+from camac_dra.config.schema import CoordinationConfig, EnvironmentConfig
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.deployment.learning.store import LearningStore
 from camac_dra.deployment.runtime.chaos import Chaos, ChaosSpec
@@ -33,7 +34,6 @@ from camac_dra.utils.errors import (
     PlantError,
     counted,
 )
-from camac_dra.utils.schema import CoordinationConfig, EnvironmentConfig
 
 _STOP_POLL_SECONDS = 0.2  # seconds between checks for a stop request
 _STARTUP_SECONDS = 5.0  # approximate startup time in seconds; a shorter silence never triggers a replacement

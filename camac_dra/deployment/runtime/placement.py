@@ -7,7 +7,7 @@ from typing import Any
 
 import ray
 
-from camac_dra.utils.cluster.ray_settings import node_responds, pinned_actor_options, unresponsive_nodes
+from camac_dra.cluster.ray_settings import node_responds, pinned_actor_options, unresponsive_nodes
 
 _AVOID_SECONDS = 120.0  # seconds to avoid a node that lost a process; Ray takes a minute to declare it dead
 _HEAD = "node:__internal_head__"

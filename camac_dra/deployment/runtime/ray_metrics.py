@@ -14,9 +14,9 @@ from collections.abc import Sequence
 import numpy as np
 from ray.util import metrics
 
+from camac_dra.cluster.ray_internals import metrics_export_seconds
 from camac_dra.deployment.runtime.decision import FALLBACKS
 from camac_dra.deployment.runtime.ledger import DecisionRecord
-from camac_dra.utils.cluster.ray_internals import metrics_export_seconds
 
 _GAUGES = {  # in the order of `DecisionRecord.columns`
     "wanted": "Maximum units that the agent could request",

@@ -7,10 +7,7 @@ from typing import Any
 import numpy as np
 
 from camac_dra.deployment.runtime.telemetry import Summary, format_lines, summary_lines
-from camac_dra.training.evaluation.allocation.schedules import gantt_chart
-from camac_dra.training.evaluation.cut_off import CutOff, describe_unplayed
-from camac_dra.utils.errors import CamacError
-from camac_dra.utils.reporting.page import (
+from camac_dra.reporting.page import (
     MAX_REPORT_RESOURCES,
     Curves,
     Finding,
@@ -20,6 +17,9 @@ from camac_dra.utils.reporting.page import (
     PageTable,
     make_agent_table,
 )
+from camac_dra.training.evaluation.allocation.schedules import gantt_chart
+from camac_dra.training.evaluation.cut_off import CutOff, describe_unplayed
+from camac_dra.utils.errors import CamacError
 from camac_dra.utils.shop import Schedule
 
 _TIE_TOLERANCE = 0.005  # fraction of the reward below which a difference counts as a tie

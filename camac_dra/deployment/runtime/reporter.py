@@ -5,8 +5,8 @@ from collections import deque
 from collections.abc import Callable, Mapping
 
 from camac_dra.deployment.learning.store import LearningStore
+from camac_dra.reporting.progress import SECONDS_BETWEEN_LINES, EventWriter
 from camac_dra.training.evaluation.curve_selection import CurveSelection
-from camac_dra.utils.reporting.progress import SECONDS_BETWEEN_LINES, EventWriter
 
 REWARD = "environment/reward"  # the tag of a step's total reward in a third-party environment
 OPEN_ORDERS = "shop/open_orders"  # the tag of their number in a running shop

@@ -14,15 +14,16 @@ from typing import Any
 import numpy as np
 from gymnasium import spaces
 
+from camac_dra.config.schema.environment import EnvironmentConfig
+from camac_dra.config.validation import plain, shown
 from camac_dra.environment.agreement import Agreement
 from camac_dra.environment.settings import coordination_section
 from camac_dra.environment.topology import Topology
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.utils.config.validation import plain, shown, warn_once
 from camac_dra.utils.customisation import Fixed, is_same, overridden_methods
 from camac_dra.utils.errors import ActionError, ConfigurationError, ResourceError, check_amount, check_one_of
-from camac_dra.utils.schema.environment import EnvironmentConfig
+from camac_dra.utils.logger import warn_once
 
 Observations = dict[str, np.ndarray]
 StepTuple = tuple[Observations, dict[str, float], dict[str, bool], dict[str, dict[str, Any]]]

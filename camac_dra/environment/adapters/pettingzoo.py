@@ -6,10 +6,10 @@ from typing import Any, ClassVar
 import numpy as np
 from gymnasium import spaces
 
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.adapters.dicts import Environment, Observations
 from camac_dra.environment.agreement import Agreement
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema.environment import EnvironmentConfig
 
 try:
     from pettingzoo import ParallelEnv
@@ -37,7 +37,7 @@ class ParallelEnvironment(ParallelEnv):
         "render_modes": ["human"],
         "is_parallelizable": True,
     }
-    shows_rows = True  # see `ForeignVectorEnvironment`
+    shows_rows = True  # see `ThirdPartyVectorEnvironment`
 
     def __init__(
         self,

@@ -11,12 +11,12 @@ from ray.rllib.env.env_runner import EnvRunner
 from ray.rllib.env.multi_agent_env import MultiAgentEnv
 from ray.rllib.utils.typing import MultiAgentDict
 
+from camac_dra.config.schema import EnvironmentConfig
 from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.environment.agreement import Agreement
 from camac_dra.environment.settings import environment_section
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.environment.vector_environment import VectorEnvironment, shuffle_instances
-from camac_dra.utils.schema import EnvironmentConfig
 
 _env_counter = itertools.count()  # counts the environments that RLlib creates in this process
 

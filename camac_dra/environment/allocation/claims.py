@@ -9,10 +9,10 @@ from typing import Any
 
 import numpy as np
 
+from camac_dra.config.schema.resolver import Resolver
 from camac_dra.environment.allocation.custom import CustomMechanism
 from camac_dra.environment.allocation.groups import FloatArray, Groups, IndexArray
-from camac_dra.utils.config.validation import warn_once
-from camac_dra.utils.schema.resolver import Resolver
+from camac_dra.utils.logger import warn_once
 
 _SAMPLE_CALLS = 3
 Names = tuple[Sequence[str], Sequence[str]]

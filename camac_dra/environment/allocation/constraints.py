@@ -8,9 +8,9 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from camac_dra.config.schema.environment import EnvironmentConfig, GroupConfig
 from camac_dra.environment.allocation.groups import SMALLEST, Groups
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema.environment import EnvironmentConfig, GroupConfig
 
 
 @dataclass(frozen=True, eq=False)

@@ -10,12 +10,12 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.custom import CustomAuction, CustomMechanism
 from camac_dra.environment.allocation.groups import SMALLEST
 from camac_dra.environment.allocation.interface import get_mechanism, is_deterministic, load_mechanism
 from camac_dra.environment.allocation.serving import in_whole_units, lottery
-from camac_dra.utils.schema.environment import EnvironmentConfig
 
 
 @dataclass(slots=True)

@@ -14,11 +14,11 @@ from typing import Any
 
 import numpy as np
 
+from camac_dra.config.schema.resolver import Resolver
 from camac_dra.environment.allocation.claims import amounts_of
 from camac_dra.environment.allocation.custom import CustomMechanism, resolver_errors
 from camac_dra.environment.allocation.groups import Groups
 from camac_dra.environment.allocation.serving import lottery
-from camac_dra.utils.schema.resolver import Resolver
 
 BY_ARRIVAL = ("first_come", "whole")  # the mechanisms that read no weights
 _SLACK = 1.0 + 1e-7  # of a capacity, for amounts in float32

@@ -10,15 +10,15 @@ from typing import Any, Protocol
 import numpy as np
 from numpy.typing import ArrayLike
 
+from camac_dra.config.config_loader import import_callable
+from camac_dra.config.schema.resolver import Resolver, as_mechanism
 from camac_dra.environment.allocation.claims import ClaimMechanism, Names
 from camac_dra.environment.allocation.custom import CustomMechanism
 from camac_dra.environment.allocation.filling import drf, equal, max_min, proportional, weighted_max_min
 from camac_dra.environment.allocation.groups import SMALLEST, FloatArray, Groups
 from camac_dra.environment.allocation.proportional_fairness import proportional_fair
 from camac_dra.environment.allocation.serving import first_come, highest_bid, priority, weighted_random, whole
-from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.errors import AllocationError, check_array, check_each, check_one_of
-from camac_dra.utils.schema.resolver import Resolver, as_mechanism
 
 # Beyond these, quotients of two amounts, or of an amount and a weight, would leave the range of floats.
 LARGEST = 1e150

@@ -11,8 +11,8 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.allocation.constraints import Constraints
-from camac_dra.utils.schema.environment import EnvironmentConfig
 
 
 @dataclass(frozen=True)

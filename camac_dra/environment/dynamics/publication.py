@@ -6,7 +6,7 @@ Axes: B parallel environments, S steps in the trace, H coming steps, R resources
 import numpy as np
 import pandas as pd
 
-from camac_dra.utils.schema.traces import ALWAYS
+from camac_dra.config.schema.traces import ALWAYS
 
 _DAY = pd.Timedelta(days=1)
 _INSTANT = pd.Timedelta(microseconds=1)

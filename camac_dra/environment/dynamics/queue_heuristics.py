@@ -8,6 +8,7 @@ L priority ranks.
 
 import numpy as np
 
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.agreement import PerfectAgreement
 from camac_dra.environment.allocation.constraints import lending_shares
 from camac_dra.environment.allocation.deadlines import (
@@ -21,7 +22,6 @@ from camac_dra.environment.allocation.deadlines import (
 from camac_dra.environment.allocation.groups import SMALLEST
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.utils.schema.environment import EnvironmentConfig
 
 
 class LeastSlack(Heuristic):

@@ -11,13 +11,13 @@ from dataclasses import dataclass
 import numpy as np
 import scipy
 
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Plan
 from camac_dra.environment.dynamics.queue_program import QueueData, QueueProgram
 from camac_dra.environment.linear_programme import Solver
 from camac_dra.environment.state import Draw
 from camac_dra.utils.errors import OracleError
-from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.time_limit import StepBudget
 
 _PROPORTION_TOLERANCE = 1e-9

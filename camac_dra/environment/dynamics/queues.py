@@ -12,6 +12,8 @@ from typing import ClassVar
 
 import numpy as np
 
+from camac_dra.config.schema.base import in_steps
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.deadlines import add_arrivals, deferrable_backlog, max_waiting
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
@@ -21,8 +23,6 @@ from camac_dra.environment.dynamics_api import day_length
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.state import HISTORY_DAYS, Draw, Past
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema.base import in_steps
-from camac_dra.utils.schema.environment import EnvironmentConfig
 
 _HORIZON_DAYS = 2
 

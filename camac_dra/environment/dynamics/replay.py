@@ -12,6 +12,9 @@ from zoneinfo import ZoneInfo
 import numpy as np
 import pandas as pd
 
+from camac_dra.config.schema.base import SECONDS
+from camac_dra.config.schema.environment import EnvironmentConfig
+from camac_dra.config.schema.traces import ALWAYS, ReplayConfig
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import World
 from camac_dra.environment.dynamics.publication import Publication
@@ -21,9 +24,6 @@ from camac_dra.environment.state import Past
 from camac_dra.tables.strict_csv import Trace
 from camac_dra.tables.trace_cache import read_cached
 from camac_dra.utils.errors import TraceError, format_some_names
-from camac_dra.utils.schema.base import SECONDS
-from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.schema.traces import ALWAYS, ReplayConfig
 
 _DEMAND_COLUMNS = ("timestamp", "agent_id", "resource_type", "amount")
 _RESOURCES = "environment.num_resources and resource_limits"

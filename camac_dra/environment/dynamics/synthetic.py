@@ -7,11 +7,11 @@ import math
 
 import numpy as np
 
+from camac_dra.config.schema.environment import EnvironmentConfig
+from camac_dra.config.schema.traces import SyntheticConfig
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import World
 from camac_dra.environment.dynamics.queues import Draw, Queues
-from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.schema.traces import SyntheticConfig
 
 # Random numbers are drawn for many steps at once, up to this many per array. This limits both the call
 # overhead of small problems and the memory use of large ones.

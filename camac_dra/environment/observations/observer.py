@@ -30,6 +30,8 @@ from typing import Any, Protocol
 
 import numpy as np
 
+from camac_dra.config.schema.environment import EnvironmentConfig
+from camac_dra.config.schema.observations import observer_spec
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.deadlines import due_within, slacks
 from camac_dra.environment.allocation.market import capacity_per_served_unit
@@ -38,8 +40,6 @@ from camac_dra.environment.observations.neighbourhood import NeighbourDemand, To
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.topology import Topology
 from camac_dra.utils.errors import ConfigurationError, TopologyError
-from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.schema.observations import observer_spec
 
 # Indices of the per-resource features. The last three, the neighbours' demand, exist only with `partial`.
 (

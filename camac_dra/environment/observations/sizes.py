@@ -1,18 +1,33 @@
 """The observation sizes of a problem with deadlines, computed without building an observer."""
 
+from dataclasses import replace
+
 import numpy as np
 
+from camac_dra.config.problem_sizes import ProblemSizes, allocation_sizes, observation_size
+from camac_dra.config.schema.base import in_steps
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.deadlines import slacks
 from camac_dra.environment.dynamics_api import make_dynamics
 from camac_dra.environment.observations.observer import deadline_observer
-from camac_dra.utils.schema.base import in_steps
-from camac_dra.utils.schema.environment import EnvironmentConfig
 
 _step_seconds: dict[str, float | None] = {}  # by the settings of the dynamics
 
 
-def longest_patience(problem: EnvironmentConfig) -> int:
+def deadline_sizes(problem: EnvironmentConfig) -> ProblemSizes:
+    """Return the sizes of an allocation problem with deadlines."""
+    sizes = allocation_sizes(problem)
+    patience = _longest_patience(problem)
+    own = sizes.own + len(slacks(np.array([patience]))) * problem.num_resources
+    if problem.observes_slack:
+        observation = deadline_observer(problem).size(problem.num_resources, patience)
+    else:
+        observation = observation_size(problem, own)
+    return replace(sizes, observation=observation, row=own, own=own, patience=patience)
+
+
+def _longest_patience(problem: EnvironmentConfig) -> int:
     """Return the longest deadline in steps. A duration needs the scenario, which is built once."""
     setting = problem.patience
     assert setting is not None
@@ -22,13 +37,3 @@ def longest_patience(problem: EnvironmentConfig) -> int:
         dynamics = make_dynamics(problem, Constraints.from_config(problem), 1)
         _step_seconds[key] = getattr(dynamics, "step_seconds", None)
     return max(in_steps(length, _step_seconds.get(key)) for length in lengths)
-
-
-def deadline_features(problem: EnvironmentConfig, patience: int) -> int:
-    """Return the number of features that the longest deadline, ``patience``, adds to an agent's own row."""
-    return len(slacks(np.array([patience]))) * problem.num_resources
-
-
-def table_size(problem: EnvironmentConfig, patience: int) -> int:
-    """Return the length of an observation of work by slack, given the longest deadline."""
-    return deadline_observer(problem).size(problem.num_resources, patience)

@@ -8,9 +8,9 @@ from functools import cached_property
 
 import numpy as np
 
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.state import Outcome
-from camac_dra.utils.schema.environment import EnvironmentConfig
 
 
 @dataclass(frozen=True)

@@ -22,22 +22,22 @@ from typing import Any
 
 import numpy as np
 
-from camac_dra.environment.allocation.constraints import Constraints, pool_capacities
-from camac_dra.environment.rewards.credit import others_gain, sample_others_gain
-from camac_dra.environment.rewards.metrics import Totals, fair_service
-from camac_dra.environment.rewards.objective import Objective
-from camac_dra.environment.state import Outcome, StepOutcome
-from camac_dra.environment.step import Step
-from camac_dra.utils.config.config_loader import import_callable
-from camac_dra.utils.config.validation import checked
-from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema.environment import (
+from camac_dra.config.config_loader import import_callable
+from camac_dra.config.schema.environment import (
     OBJECTIVES,
     SAMPLED,
     Credit,
     EnvironmentConfig,
     ObjectiveWeights,
 )
+from camac_dra.config.validation import checked
+from camac_dra.environment.allocation.constraints import Constraints, pool_capacities
+from camac_dra.environment.rewards.credit import others_gain, sample_others_gain
+from camac_dra.environment.rewards.metrics import Totals, fair_service
+from camac_dra.environment.rewards.objective import Objective
+from camac_dra.environment.state import Outcome, StepOutcome
+from camac_dra.environment.step import Step
+from camac_dra.utils.errors import ConfigurationError
 
 RewardFn = Callable[[str, np.ndarray, np.ndarray], Any]
 

@@ -17,6 +17,8 @@ from typing import Any, ClassVar, Literal
 import numpy as np
 from pydantic import Field
 
+from camac_dra.config.schema.base import BUILTIN, Count, File, NonNegative, Positive, Probability, Section
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
 from camac_dra.environment.dynamics_api import Records
@@ -57,8 +59,6 @@ from camac_dra.environment.scenarios.cloud_workload import (
 )
 from camac_dra.tables.trace_cache import read_cached
 from camac_dra.utils.errors import SizeError, TraceError
-from camac_dra.utils.schema.base import BUILTIN, Count, File, NonNegative, Positive, Probability, Section
-from camac_dra.utils.schema.environment import EnvironmentConfig
 
 GPUS = np.array([0.0, 0.0, 1.0])  # mask over (cores, GiB, GPUs): only GPUs count
 MAX_SUPPLY = 4.0  # cap on the supply feature, as a multiple of the typical cores per GPU

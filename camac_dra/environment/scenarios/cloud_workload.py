@@ -18,7 +18,7 @@ from camac_dra.environment.dynamics_api import Records
 from camac_dra.environment.linear_programme import Solver
 from camac_dra.tables.event_times import EventTimes
 from camac_dra.tables.strict_csv import Trace
-from camac_dra.utils.tabular import decimals
+from camac_dra.tables.text import decimals
 
 PARTS = 100  # a GPU card is shared in hundredths
 CPU, MEMORY, NUMBER, PART, MODELS = range(5)  # columns of pods

@@ -19,6 +19,8 @@ from pydantic import Field
 from scipy import sparse
 from scipy.spatial import KDTree
 
+from camac_dra.config.schema.base import NonNegative, Place, Positive, Section
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
 from camac_dra.environment.dynamics_api import Records
@@ -30,8 +32,6 @@ from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.tables.strict_csv import Trace
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema.base import NonNegative, Place, Positive, Section
-from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.time_limit import StepBudget
 
 AREA_PER_SERVER = 14_000.0  # square metres for each server, in a city twice as wide as it is deep

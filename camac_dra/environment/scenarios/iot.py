@@ -18,6 +18,8 @@ import numpy as np
 from pydantic import Field
 from scipy import sparse
 
+from camac_dra.config.schema.base import Place, Positive, Section
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
 from camac_dra.environment.dynamics_api import Records
@@ -28,8 +30,6 @@ from camac_dra.environment.scenarios.best_response import congestion_toll, dampe
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.tables.strict_csv import Trace
-from camac_dra.utils.schema.base import Place, Positive, Section
-from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.time_limit import StepBudget
 
 CHANNELS = np.arange(11, 27)

@@ -19,6 +19,9 @@ from typing import Any, ClassVar, Literal
 import numpy as np
 from pydantic import Field
 
+from camac_dra.config.schema.base import Place, Positive, Section, Text
+from camac_dra.config.schema.environment import EnvironmentConfig
+from camac_dra.config.schema.scenarios import CURRENT_READING, READING
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
 from camac_dra.environment.dynamics_api import Records
@@ -38,11 +41,8 @@ from camac_dra.environment.scenarios.dispatching import (
 from camac_dra.environment.scenarios.job_shop.order_file import ReadingVersion
 from camac_dra.environment.scenarios.shop_floor import at_next_machine, entries
 from camac_dra.tables.orders import read_shops, select_shops
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema.base import Place, Positive, Section, Text
-from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.schema.scenarios import CURRENT_READING, READING
+from camac_dra.utils.logger import warn_once
 from camac_dra.utils.shop import Shop
 
 PROXIMITY_SCALE = (

@@ -22,10 +22,10 @@ from typing import Any
 import numpy as np
 import pandas as pd
 
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.dynamics import World
 from camac_dra.tables.orders import read_shops, refuse_operations, select_shops
 from camac_dra.utils.errors import ConfigurationError, TraceError
-from camac_dra.utils.schema.environment import EnvironmentConfig
 
 # The entries that `begin_operations` overwrites
 CHANGED_BY_START = ("begun", "machine", "time", "left", "after", "ready", "free", "load")

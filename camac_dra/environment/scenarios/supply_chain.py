@@ -23,15 +23,15 @@ from pydantic import Field
 from scipy import stats
 from scipy.optimize import differential_evolution
 
+from camac_dra.config.schema.base import CountOrZero, NonNegative, Positive, Section
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World, repeated
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.linear_programme import Solver
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema.base import CountOrZero, NonNegative, Positive, Section
-from camac_dra.utils.schema.environment import EnvironmentConfig
+from camac_dra.utils.logger import warn_once
 from camac_dra.utils.time_limit import StepBudget
 
 TUNING_EPISODES = 32  # simulated episodes used to compare candidate base-stock levels

@@ -7,15 +7,15 @@ import numpy as np
 import torch
 from torch import nn
 
-from camac_dra.environment.foreign.action_parts import (
+from camac_dra.environment.third_party.action_parts import (
     choices,
     first_choices,
     is_simplex,
     leaf_columns,
     unit_limits,
 )
-from camac_dra.environment.foreign.actions import SIMPLEX_GAIN, common_box, float_bounds, unit_scaling
-from camac_dra.environment.foreign.spaces import is_plain
+from camac_dra.environment.third_party.actions import SIMPLEX_GAIN, common_box, float_bounds, unit_scaling
+from camac_dra.environment.third_party.spaces import is_plain
 from camac_dra.models.spaces import space_of
 from camac_dra.models.team import PolicyMapping
 

@@ -7,8 +7,8 @@ import numpy as np
 import torch
 from gymnasium import spaces
 
-from camac_dra.environment.foreign.action_parts import choices, leaf_values
-from camac_dra.environment.foreign.spaces import MASK, OBSERVATION
+from camac_dra.environment.third_party.action_parts import choices, leaf_values
+from camac_dra.environment.third_party.spaces import MASK, OBSERVATION
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.distributions import MASKED_LOGIT
 from camac_dra.models.export.graph import (

@@ -23,7 +23,7 @@ from camac_dra.models.export.check import check_graph, random_inputs
 from camac_dra.models.export.graph import PolicyGraph
 from camac_dra.models.team import PolicyMapping
 from camac_dra.utils.errors import CapabilityError, ConfigurationError, OutputError
-from camac_dra.utils.file_handler import atomic_write_files, writable_directory
+from camac_dra.utils.files import atomic_write_files, writable_directory
 
 os.environ.setdefault("ORT_DISABLE_TELEMETRY", "1")  # otherwise ONNX Runtime reports its use to Microsoft
 try:

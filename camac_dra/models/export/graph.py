@@ -1,6 +1,6 @@
 """`JointPolicy.act` as one torch module, from raw observations to actions in the agents' own spaces.
 
-The networks, scalers and heads are the policy's own. The conversions of ``environment/foreign`` are NumPy
+The networks, scalers and heads are the policy's own. The conversions of ``environment/third_party`` are NumPy
 code, which the exporter cannot trace, so this file has their equivalents in torch.
 """
 
@@ -15,9 +15,9 @@ from gymnasium import spaces
 from torch import nn
 from torch.nn import functional
 
-from camac_dra.environment.foreign.action_parts import CONTAINERS, choices, entries
-from camac_dra.environment.foreign.pictures import Picture
-from camac_dra.environment.foreign.spaces import MASK, OBSERVATION, without_mask
+from camac_dra.environment.third_party.action_parts import CONTAINERS, choices, entries
+from camac_dra.environment.third_party.pictures import Picture
+from camac_dra.environment.third_party.spaces import MASK, OBSERVATION, without_mask
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.export.actions import OwnActions
 from camac_dra.models.spaces import space_of

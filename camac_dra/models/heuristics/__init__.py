@@ -3,6 +3,7 @@
 from collections.abc import Callable, Mapping
 from types import MappingProxyType
 
+from camac_dra.config.schema import Config, EnvironmentConfig
 from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.environment.heuristic import Heuristic, RequestPolicy
 from camac_dra.models.heuristics.market_planner import MarketPlanner
@@ -19,9 +20,8 @@ from camac_dra.models.heuristics.rules import (
     TunedAIMD,
 )
 from camac_dra.models.heuristics.trace_planner import TracePlanner
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError, check_one_of
-from camac_dra.utils.schema import Config, EnvironmentConfig
+from camac_dra.utils.logger import warn_once
 
 CUSTOM_AUCTION_CAVEAT = (
     "The baselines bid as if the highest bid won. If your resolver prefers other ranks, they are weaker than "

@@ -9,11 +9,11 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics.queues import Draw, Queues
 from camac_dra.environment.dynamics_api import Dynamics, make_dynamics
 from camac_dra.environment.rewards.objective import drawn_weights
-from camac_dra.utils.schema.environment import EnvironmentConfig
 
 DEFAULT_STEPS_PER_DAY = 24  # default steps per day, used if there is no clock and the prices have no cycle
 MAX_STEPS = 20_000  # only this many of the most recent training steps are used

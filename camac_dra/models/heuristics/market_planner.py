@@ -8,12 +8,12 @@ L queue lengths (0, 1, ..., and a last entry for an overflowing queue).
 
 import numpy as np
 
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.agreement import PerfectAgreement
 from camac_dra.environment.allocation.market import PRICES, capacity_per_served_unit, interpolate_at_length
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics.planners import DailyCurve, tariff_or_persistence
-from camac_dra.utils.schema.environment import EnvironmentConfig
 
 _PERIODS = np.array([1, 2, 4, 4, 8, 8, 8, 8, 8, 8])  # steps
 _TEMPERATURE = 0.05  # temperature of the serve-or-wait decision, since prices are uncertain

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 
 import numpy as np
 
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.allocation.deadlines import add_arrivals, deferrable_backlog
 from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.environment.dynamics.queue_plan import CALL_CELLS, Outlook, Planner, independent_parts
@@ -15,7 +16,6 @@ from camac_dra.environment.dynamics.queues import Queues
 from camac_dra.environment.dynamics.synthetic import SyntheticDynamics
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.utils.schema.environment import EnvironmentConfig
 
 # Ridge penalty on the sine and cosine terms, in steps: early on, the mean is trusted more than the amplitude.
 _RIDGE_PENALTY = np.diag([0.0, 2.0, 2.0])

@@ -9,6 +9,7 @@ from itertools import product
 
 import numpy as np
 
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.agreement import PerfectAgreement
 from camac_dra.environment.allocation.deadlines import add_arrivals, deferrable_backlog, late_prices
 from camac_dra.environment.dynamics.pooling import AgentClasses
@@ -18,7 +19,6 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics.history import History, published_within_deadline
 from camac_dra.models.heuristics.urgent_first import UrgentFirst
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.time_limit import check_time_left
 
 NEEDS_PRICE = "needs a price trace (set environment.dynamics.replay.price)"

@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING
 import numpy as np
 import scipy
 
+from camac_dra.config.schema.environment import EnvironmentConfig
+from camac_dra.config.schema.model import FORECAST_LEARNING_RATE
 from camac_dra.environment.allocation.groups import SMALLEST
 from camac_dra.environment.dynamics.pooling import AgentClasses
 from camac_dra.environment.heuristic import Heuristic
@@ -25,8 +27,6 @@ from camac_dra.models.heuristics.history import History
 from camac_dra.models.heuristics.price_rules import NEEDS_PRICE
 from camac_dra.models.heuristics.urgent_first import UrgentFirst, split_by_slack
 from camac_dra.utils.compilation import dense
-from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.schema.model import FORECAST_LEARNING_RATE
 from camac_dra.utils.time_limit import check_time_left
 
 if TYPE_CHECKING:

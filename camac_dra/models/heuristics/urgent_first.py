@@ -5,11 +5,11 @@ Axes: B parallel environments, N agents, R resources, K capacity groups, P steps
 
 import numpy as np
 
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.deadlines import Pools, arrived_within
 from camac_dra.environment.allocation.filling import proportional
 from camac_dra.environment.allocation.groups import SMALLEST
-from camac_dra.utils.schema.environment import EnvironmentConfig
 
 
 class UrgentFirst:

@@ -10,9 +10,9 @@ from torch.nn import functional
 from camac_dra.models.base import EntityModel
 from camac_dra.models.distributions import MASKED_LOGIT
 from camac_dra.models.layers import HIDDEN_GAIN, Seed, linear, make_activation, make_generator, split_entities
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.customisation import overridden_methods
 from camac_dra.utils.errors import ConfigurationError, check_one_of
+from camac_dra.utils.logger import warn_once
 
 SLOPE = 0.2  # negative slope of the leaky ReLU in the attention scores, as in the GATv2 paper
 

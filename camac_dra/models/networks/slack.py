@@ -19,11 +19,11 @@ import numpy as np
 import torch
 from torch import nn
 
+from camac_dra.config.schema import ModelConfig
 from camac_dra.environment.allocation.market import PRICES
 from camac_dra.environment.observations.slack import NUM_COLUMNS, SlackFeature
 from camac_dra.models.layers import make_activation
 from camac_dra.models.stacking import stackable
-from camac_dra.utils.schema import ModelConfig
 
 SOFTNESS = 0.01  # temperature of the bid curve, relative to the price scale
 _MAX_KNOTS = 16

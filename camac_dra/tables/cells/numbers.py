@@ -12,7 +12,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from camac_dra.tables.cells.texts import floats, parts
-from camac_dra.utils.tabular.decimals import DIGITS, without_thousands
+from camac_dra.tables.text.decimals import DIGITS, without_thousands
 
 _PLAIN = r"^-?\d+([{}]\d*)?([eE][+-]?\d+)?$"
 NUMERIC = (  # a number, with or without a unit

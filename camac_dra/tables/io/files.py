@@ -12,12 +12,12 @@ import pyarrow as pa
 from camac_dra.tables.io import formats
 from camac_dra.tables.io.json_records import SeriesChoice
 from camac_dra.tables.io.sacct import quote_free_text
+from camac_dra.tables.text.layout import TextLayout, find_layout
+from camac_dra.tables.text.limits import MAX_BYTES, check_size
+from camac_dra.tables.text.rows import split_rows
+from camac_dra.tables.text.text import TextFile, head_of, unpacked, with_line_feeds
+from camac_dra.tables.text.workbook import is_workbook, sheet_names
 from camac_dra.utils.errors import TraceError
-from camac_dra.utils.tabular.layout import TextLayout, find_layout
-from camac_dra.utils.tabular.limits import MAX_BYTES, check_size
-from camac_dra.utils.tabular.rows import split_rows
-from camac_dra.utils.tabular.text import TextFile, head_of, unpacked, with_line_feeds
-from camac_dra.utils.tabular.workbook import is_workbook, sheet_names
 
 # The number of columns is checked on the start of the file, before parsing.
 _HEAD_BYTES = 2**24

@@ -15,8 +15,8 @@ from pyarrow import parquet
 
 from camac_dra.tables.cells.timestamps import is_timestamp_text
 from camac_dra.tables.io.json_records import SeriesChoice, find_records, flattened
+from camac_dra.tables.text.limits import check_size
 from camac_dra.utils.errors import TraceError
-from camac_dra.utils.tabular.limits import check_size
 
 _MAX_JSON_BYTES = 2**26  # parsed JSON takes many times as much memory
 _SERIES_HINT = 'Each price needs its time, as in [{"time": "2025-03-01T14:00Z", "price": 0.21}]'

@@ -7,7 +7,7 @@ from typing import Any
 
 from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.cells.timestamps import is_timestamp_text
-from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.logger import warn_once
 
 Record = Mapping[str, Any]
 _UNIX_TIME = r"[12]\d{9}(\d{3})?(\.\d+)?"  # in seconds or milliseconds

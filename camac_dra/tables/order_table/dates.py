@@ -12,6 +12,7 @@ import pandas as pd
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from camac_dra.config.schema.base import shown
 from camac_dra.tables.cells import timestamps
 from camac_dra.tables.cells.texts import share
 from camac_dra.tables.cells.zones import offset_zone, parse_zone
@@ -19,8 +20,7 @@ from camac_dra.tables.order_table.headings import unit_in
 from camac_dra.tables.order_table.options import ReadOptions
 from camac_dra.tables.order_table.table import OrderTable
 from camac_dra.tables.order_table.working_hours import parse_calendar
-from camac_dra.utils.schema.base import shown
-from camac_dra.utils.tabular.decimals import NUMBER
+from camac_dra.tables.text.decimals import NUMBER
 from camac_dra.utils.timeline import Timeline, clock_times, instants
 
 DATE_RULE = "must be a date such as 2024-03-01 or 2024-03-01T08:00"

@@ -9,13 +9,13 @@ from itertools import repeat
 import numpy as np
 import pandas as pd
 
+from camac_dra.config.schema.base import shown
 from camac_dra.tables.cells.texts import floats
 from camac_dra.tables.order_table.dates import are_dates
 from camac_dra.tables.order_table.headings import DESCRIPTION, UNKNOWN, is_total, listed, seconds_in, unit_in
 from camac_dra.tables.order_table.lists import stem
 from camac_dra.tables.order_table.options import USE_ORDER_BOOK
 from camac_dra.tables.order_table.table import OrderTable, narrowed
-from camac_dra.utils.schema.base import shown
 
 _AMOUNT = r"[0-9.,: ]*[1-9]"  # the beginning of a number or a duration above 0
 _DATE = r"[0-9]{1,4}[-/. ][A-Za-z0-9]{1,9}[-/. ][0-9]{2,4}|[A-Za-z]{3} [0-9]{1,2}, [0-9]{4}"

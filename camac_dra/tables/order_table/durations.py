@@ -12,12 +12,12 @@ import numpy as np
 import pandas as pd
 import pyarrow as pa
 
+from camac_dra.config.schema.base import SECONDS, shown
 from camac_dra.tables.cells.timestamps import SPELT_LENGTH, parse_durations
 from camac_dra.tables.order_table.headings import is_per_piece, seconds_in, unit_in
 from camac_dra.tables.order_table.table import OrderTable
+from camac_dra.tables.text.header import folded
 from camac_dra.utils.errors import TraceError
-from camac_dra.utils.schema.base import SECONDS, shown
-from camac_dra.utils.tabular.header import folded
 
 PASS_TIME_UNIT = "pass --time_unit s, min, h or d"
 _NAMES = {1e-3: "milliseconds", 1: "seconds", 60: "minutes", 3_600: "hours", 86_400: "days", 604_800: "weeks"}

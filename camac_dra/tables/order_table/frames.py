@@ -9,14 +9,14 @@ from typing import Any
 import numpy as np
 import pandas as pd
 
+from camac_dra.config.schema.base import shown
 from camac_dra.tables import shop_limits
 from camac_dra.tables.cells.zones import parse_zone
 from camac_dra.tables.order_table import headings
 from camac_dra.tables.order_table.options import ReadOptions
 from camac_dra.tables.order_table.table import OrderTable
+from camac_dra.tables.text import decimals
 from camac_dra.utils.errors import TraceError
-from camac_dra.utils.schema.base import shown
-from camac_dra.utils.tabular import decimals
 
 _LARGEST_INTEGER = 1e18  # larger floats keep their exponent
 

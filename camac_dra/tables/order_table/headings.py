@@ -8,14 +8,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 
+from camac_dra.config.schema.base import SECONDS, shown
 from camac_dra.tables.cells.headings import CAPITAL, unit_of_time
 from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.order_table.options import ReadOptions
+from camac_dra.tables.text.header import folded
+from camac_dra.tables.text.layout import plain_heading
 from camac_dra.utils import shell
 from camac_dra.utils.errors import TraceError, did_you_mean, refuse_doubts
-from camac_dra.utils.schema.base import SECONDS, shown
-from camac_dra.utils.tabular.header import folded
-from camac_dra.utils.tabular.layout import plain_heading
 
 REQUIRED = ("order", "machine", "time")
 MOMENTS = ("release", "due", "unavailable_until")  # dates, or times that count from time 0

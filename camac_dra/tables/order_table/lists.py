@@ -13,7 +13,7 @@ from camac_dra.tables.order_table.headings import is_plural, listed, offers_choi
 from camac_dra.tables.order_table.options import USE_ORDER_BOOK
 from camac_dra.tables.order_table.table import OrderTable
 from camac_dra.tables.shop_limits import check_rows
-from camac_dra.utils.tabular.decimals import NUMBER
+from camac_dra.tables.text.decimals import NUMBER
 
 _USUAL_SEPARATORS = ("|", ";", ",")
 _SEPARATORS = (*_USUAL_SEPARATORS, "\n", " or ", "/", " ")  # in order of precedence

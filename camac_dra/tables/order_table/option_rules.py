@@ -2,13 +2,13 @@
 
 from collections.abc import Iterator
 
+from camac_dra.config.schema.base import shown
 from camac_dra.tables.cells.zones import parse_zone
 from camac_dra.tables.order_table.dates import DATE_RULE, is_iso_date
 from camac_dra.tables.order_table.headings import REQUIRED, ROLES, seconds_in
 from camac_dra.tables.order_table.options import DATE_OPTIONS, USE_ORDER_BOOK, ReadOptions
 from camac_dra.tables.order_table.working_hours import parse_holidays, parse_hours
 from camac_dra.utils.errors import TraceError, did_you_mean
-from camac_dra.utils.schema.base import shown
 
 
 def invalid_options(options: ReadOptions) -> Iterator[tuple[str, str]]:

@@ -6,10 +6,10 @@ Shapes: O rows, with one machine each.
 import numpy as np
 import pandas as pd
 
+from camac_dra.config.schema.base import shown
 from camac_dra.tables.order_table.headings import listed
 from camac_dra.tables.order_table.table import OrderTable
 from camac_dra.tables.shop_limits import check_rows
-from camac_dra.utils.schema.base import shown
 
 _MACHINE = ["instance", "machine"]
 _MAX_LEGACY = 7  # releases up to 0.5.0 ignored a guessed column with a larger number

@@ -7,10 +7,10 @@ import re
 
 import pandas as pd
 
+from camac_dra.config.schema.base import shown
 from camac_dra.tables.order_table.headings import DESCRIPTION
 from camac_dra.tables.order_table.state import NOT_RUNNING, YES, running_marks
 from camac_dra.tables.order_table.table import OrderTable
-from camac_dra.utils.schema.base import shown
 
 _DONE = (
     r"done|completed?|finished|closed|cancell?ed|deleted|shipped|fertig|erledigt|abgeschlossen|100 ?%"

@@ -8,6 +8,7 @@ from typing import NamedTuple
 import numpy as np
 import pandas as pd
 
+from camac_dra.config.schema.base import shown
 from camac_dra.tables.order_table import doubts
 from camac_dra.tables.order_table.dates import clear_placeholders, has_dates, read_dates, refuse_serial_dates
 from camac_dra.tables.order_table.durations import read_durations
@@ -34,7 +35,6 @@ from camac_dra.tables.order_table.steps import continue_orders, read_steps
 from camac_dra.tables.order_table.table import OrderTable
 from camac_dra.tables.order_table.working_hours import twelve_hour_doubts
 from camac_dra.utils.errors import TraceError
-from camac_dra.utils.schema.base import shown
 from camac_dra.utils.timeline import Timeline
 
 _TIME_OF_DAY = r"(?:[01]?\d|2[0-3]):\d\d(?::\d\d)?"

@@ -9,11 +9,11 @@ from collections.abc import Sequence
 import numpy as np
 import pandas as pd
 
+from camac_dra.config.schema.base import shown
 from camac_dra.tables.order_table.headings import columns_flag
 from camac_dra.tables.order_table.lists import stem
 from camac_dra.tables.order_table.table import OrderTable
 from camac_dra.utils.errors import TraceError, did_you_mean
-from camac_dra.utils.schema.base import shown
 
 YES = r"yes|y|true|t|x|1(?:[.,]0+)?|running|ja|j|wahr|✓|✔"
 NOT_RUNNING = r"|no|n|false|f|0(?:[.,]0+)?|none|nein|falsch"

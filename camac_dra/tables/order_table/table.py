@@ -16,16 +16,16 @@ import pandas as pd
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from camac_dra.config.schema.base import shown
 from camac_dra.tables.columns import MISSING_TEXTS
 from camac_dra.tables.order_table import headings
 from camac_dra.tables.order_table.options import STATE, ReadOptions
 from camac_dra.tables.strict_csv import Trace
+from camac_dra.tables.text import decimals
+from camac_dra.tables.text.header import find_header_with, folded
+from camac_dra.tables.text.layout import Header, plain_heading
+from camac_dra.tables.text.text import TextFile
 from camac_dra.utils.errors import TraceError
-from camac_dra.utils.schema.base import shown
-from camac_dra.utils.tabular import decimals
-from camac_dra.utils.tabular.header import find_header_with, folded
-from camac_dra.utils.tabular.layout import Header, plain_heading
-from camac_dra.utils.tabular.text import TextFile
 
 _MISSING_NAME = r"-+|NULL|#N/A|#NV|#[A-Z/0]+[!?]"  # includes the error values of spreadsheets
 _UNITS = ("unit", "setup_unit")

@@ -6,8 +6,8 @@ from contextlib import suppress
 from datetime import date
 from itertools import pairwise
 
+from camac_dra.config.schema.base import shown
 from camac_dra.utils.errors import TraceError
-from camac_dra.utils.schema.base import shown
 from camac_dra.utils.timeline import DAY, Calendar
 
 Shift = tuple[int, int, int]  # see `Calendar.shifts`

@@ -12,8 +12,8 @@ from camac_dra.tables.cells.headings import is_calendar, is_code, words
 from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.columns import Column, Kind
 from camac_dra.tables.table import Table
+from camac_dra.tables.text.header import folded
 from camac_dra.utils.errors import TraceError, did_you_mean
-from camac_dra.utils.tabular.header import folded
 
 _PRICE = re.compile(
     r"\w*price|\w*preis|prices|prix|precio|preco|prezzo|prijs|cena|tariff?|tarifa|rate|cost|spot"

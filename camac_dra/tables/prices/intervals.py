@@ -11,7 +11,7 @@ import pandas as pd
 from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.cells.timestamps import DAY, HOUR
 from camac_dra.tables.columns import Column
-from camac_dra.tables.inference.units import mixed_units
+from camac_dra.tables.mixed_units import mixed_units
 from camac_dra.tables.prices.columns import label_columns
 from camac_dra.tables.prices.series import PriceSeries, Stamps, spread_of
 from camac_dra.tables.prices.tariffs import WEEK

@@ -20,13 +20,13 @@ from typing import Any
 import numpy as np
 import torch
 
+from camac_dra.config.requirements import envs_per_worker
+from camac_dra.config.schema import Config
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import Batch, Fragment, UpdateMetrics, as_tensor
 from camac_dra.training.algorithms.ppo import PPO, ActorCritic
-from camac_dra.utils.config.requirements import envs_per_worker
 from camac_dra.utils.errors import CapabilityError
-from camac_dra.utils.schema import Config
 
 _NOISE = 0.3  # standard deviation of bids around the value of winning, in standard deviations of the returns
 

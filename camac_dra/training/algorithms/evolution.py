@@ -16,13 +16,13 @@ from scipy.stats import rankdata
 from torch import nn
 from torch.func import functional_call, vmap
 
+from camac_dra.config.requirements import envs_per_worker
+from camac_dra.config.schema import Config
 from camac_dra.models.actor import Actor
 from camac_dra.models.factory import make_actor
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import Batch, Fragment, Learner, UpdateMetrics
-from camac_dra.utils.config.requirements import envs_per_worker
 from camac_dra.utils.errors import CapabilityError
-from camac_dra.utils.schema import Config
 
 # Bounds for the default number of environments.
 _MAX_EPISODES_PER_MEMBER = 8

@@ -6,6 +6,9 @@ from typing import Any
 import numpy as np
 import torch
 
+from camac_dra.config.problem_sizes import allocation_sizes, sizes_of
+from camac_dra.config.requirements import MAX_OBSERVED_VALUES, envs_per_worker
+from camac_dra.config.schema import Config
 from camac_dra.environment.dynamics_api import day_length
 from camac_dra.environment.observations.forecast_table import current_features
 from camac_dra.environment.observations.timeline import HOURS
@@ -13,9 +16,6 @@ from camac_dra.models.actor import Actor
 from camac_dra.models.factory import make_actor
 from camac_dra.models.forecasting.network import ForecastNetwork
 from camac_dra.training.algorithms.learner import Batch, Fragment, Learner, UpdateMetrics
-from camac_dra.utils.config.problem_sizes import allocation_sizes, sizes_of
-from camac_dra.utils.config.requirements import MAX_OBSERVED_VALUES, envs_per_worker
-from camac_dra.utils.schema import Config
 
 
 class ForecastMarket(Learner[Actor]):

@@ -2,7 +2,7 @@
 
 An algorithm is a `Learner` that builds a policy's networks (`make_policy`) and learns from fragments
 (`learn`). If it minimises a loss over minibatches, it also defines `loss` and calls `update`. Built-in
-algorithms have a row in ``utils/schema/algorithms.py``, and ``model.type`` names any other by its dotted
+algorithms have a row in ``config/schema/algorithms.py``, and ``model.type`` names any other by its dotted
 path. The fragments come from ``training/rollout/``.
 """
 
@@ -20,6 +20,11 @@ import numpy as np
 import torch
 from torch import nn
 
+from camac_dra.cluster.work_time import WorkTime
+from camac_dra.config.config_loader import import_callable
+from camac_dra.config.requirements import sampled
+from camac_dra.config.schema import Config
+from camac_dra.config.schema.algorithms import ALGORITHM_SPECS, bidding_spec, spec_for
 from camac_dra.models.actor import Actor
 from camac_dra.models.base import find_model_class
 from camac_dra.models.devices import move_to
@@ -29,13 +34,8 @@ from camac_dra.models.scaling import ReturnScaler, RunningMoments
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.optimization import LearningScheduler, Optimizer
 from camac_dra.training.algorithms.peers import Columns, Peers
-from camac_dra.utils.cluster.work_time import WorkTime
-from camac_dra.utils.config.config_loader import import_callable
-from camac_dra.utils.config.requirements import sampled
 from camac_dra.utils.errors import ConfigurationError, TrainingDivergedError
 from camac_dra.utils.machine import gpu_problem
-from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.algorithms import ALGORITHM_SPECS, bidding_spec, spec_for
 
 Batch = dict[str, torch.Tensor]  # columns (rows, ...)
 UpdateMetrics = dict[str, Any]  # numbers or scalar tensors, by name

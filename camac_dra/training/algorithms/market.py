@@ -22,6 +22,9 @@ from typing import Any
 import numpy as np
 import torch
 
+from camac_dra.config.problem_sizes import sizes_of
+from camac_dra.config.requirements import envs_per_worker
+from camac_dra.config.schema import Config
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.market import (
     capacity_per_served_unit,
@@ -39,10 +42,7 @@ from camac_dra.models.networks.bidding import LENGTHS, BiddingNetwork, served
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.batches import concatenate
 from camac_dra.training.algorithms.learner import Batch, Fragment, Learner, UpdateMetrics, as_tensor
-from camac_dra.utils.config.problem_sizes import sizes_of
-from camac_dra.utils.config.requirements import envs_per_worker
 from camac_dra.utils.errors import CapabilityError
-from camac_dra.utils.schema import Config
 
 _BUFFER_ITERATIONS = 5  # number of recent iterations to train on
 _MAX_STORED_ROWS = 100_000  # per iteration; neighbouring steps are nearly redundant

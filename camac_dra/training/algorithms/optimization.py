@@ -10,9 +10,9 @@ from torch import nn
 
 from camac_dra.models.files import to_plain
 from camac_dra.training.algorithms.update_rules import OPTIMIZERS, ParameterState
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.customisation import Fixed
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, TrainingDivergedError, check_one_of
+from camac_dra.utils.logger import warn_once
 
 _SCHEDULES = ("constant", "linear", "exponential", "cosine")
 

@@ -9,6 +9,7 @@ import torch
 from torch import nn
 from torch.nn import functional
 
+from camac_dra.config.schema import Config
 from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.models.layers import MLP, linear
 from camac_dra.models.scaling import ObservationScaler, RunningMoments
@@ -17,7 +18,6 @@ from camac_dra.training.algorithms.dqn import QNetworks
 from camac_dra.training.algorithms.learner import Batch, Fragment, as_tensor
 from camac_dra.training.algorithms.vdn import VDN
 from camac_dra.utils.errors import CapabilityError
-from camac_dra.utils.schema import Config
 
 MIXING_UNITS = 32
 HYPERNETWORK_UNITS = 64

@@ -9,6 +9,7 @@ import numpy as np
 import torch
 from torch import nn
 
+from camac_dra.config.schema import Config
 from camac_dra.environment.finite import all_finite
 from camac_dra.models.actor import Actor
 from camac_dra.models.replay_buffer import COLUMNS, ExperienceBuffer, Transitions
@@ -24,7 +25,6 @@ from camac_dra.training.algorithms.learner import (
 )
 from camac_dra.training.algorithms.transitions import n_step_transitions
 from camac_dra.utils.errors import CheckpointError, ExperienceError, TrainingDivergedError
-from camac_dra.utils.schema import Config
 
 # A short run reuses each row up to MAX_EPOCHS times to reach MIN_UPDATES. It also shortens its fragments,
 # down to MIN_FRAGMENT_LENGTH, to reach MIN_ITERATIONS, so that the agents soon act on their updated weights.

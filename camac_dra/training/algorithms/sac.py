@@ -12,7 +12,8 @@ import torch
 from torch import nn
 from torch.nn import functional
 
-from camac_dra.environment.foreign.pictures import Picture
+from camac_dra.config.schema.model import ModelConfig
+from camac_dra.environment.third_party.pictures import Picture
 from camac_dra.models.actor import Actor
 from camac_dra.models.distributions import SquashedGaussianHead
 from camac_dra.models.factory import make_actor
@@ -20,7 +21,6 @@ from camac_dra.models.scaling import ReturnScaler
 from camac_dra.models.value_networks import ValueNetwork
 from camac_dra.training.algorithms.learner import Batch, UpdateMetrics
 from camac_dra.training.algorithms.replay_learner import ReplayLearner, ReplayNetworks
-from camac_dra.utils.schema.model import ModelConfig
 
 INITIAL_TEMPERATURE = 0.1  # initial weight of the entropy term
 

@@ -11,6 +11,8 @@ from collections.abc import Iterator
 
 import torch
 
+from camac_dra.config.requirements import envs_per_worker
+from camac_dra.config.schema import Config
 from camac_dra.environment.observations.slack import NUM_COLUMNS, SlackFeature
 from camac_dra.models.actor import Actor
 from camac_dra.models.factory import make_actor
@@ -18,8 +20,6 @@ from camac_dra.models.networks.slack import SlackNetwork
 from camac_dra.training.algorithms.batches import concatenate
 from camac_dra.training.algorithms.hindsight import ObservationHistory, compute_hindsight, squared_error
 from camac_dra.training.algorithms.learner import Batch, Fragment, Learner, UpdateMetrics, as_tensor
-from camac_dra.utils.config.requirements import envs_per_worker
-from camac_dra.utils.schema import Config
 
 _MINIBATCHES = 20  # per epoch, regardless of the number of agents, since they all see similar prices
 _MAX_ROWS = 16_384  # per epoch and policy

@@ -7,6 +7,7 @@ from typing import Any
 
 import numpy as np
 
+from camac_dra.config.schema import Config
 from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.environment.adapters.sequential import SequentialEnvironment
 from camac_dra.environment.rewards.metrics import Totals
@@ -21,7 +22,6 @@ from camac_dra.training.algorithms.learner import Learner
 from camac_dra.training.custom.overrides import find_core_change
 from camac_dra.training.evaluation.episodes import EvaluationResult
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import check_time_left
 
 

@@ -8,6 +8,10 @@ from typing import Any
 import numpy as np
 import torch
 
+from camac_dra.config.config_loader import as_dict, build_config, import_path
+from camac_dra.config.schema import Config, EnvironmentConfig, ModelConfig
+from camac_dra.config.schema.topology import EdgeConfig, TopologyOptions
+from camac_dra.config.validation import plain, shown
 from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.environment.settings import environment_section
 from camac_dra.models.actor import Actor
@@ -23,12 +27,9 @@ from camac_dra.training.algorithms.dqn import EpsilonGreedyHead, QNetworks
 from camac_dra.training.algorithms.learner import Learner
 from camac_dra.training.algorithms.ppo import ActorCritic
 from camac_dra.training.custom.overrides import changes_outputs
-from camac_dra.utils.config.config_loader import as_dict, build_config, import_path
-from camac_dra.utils.config.validation import plain, shown, warn_once
 from camac_dra.utils.customisation import signature_of
 from camac_dra.utils.errors import ConfigurationError, ModelError
-from camac_dra.utils.schema import Config, EnvironmentConfig, ModelConfig
-from camac_dra.utils.schema.topology import EdgeConfig, TopologyOptions
+from camac_dra.utils.logger import warn_once
 
 _BUILT_FROM = (  # the settings that a trainer's networks, optimiser and replay buffer depend on
     *("model.type", "model.hidden_sizes", "model.activation", "model.dueling", "model.recurrent_size"),

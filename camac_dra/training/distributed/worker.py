@@ -12,6 +12,8 @@ import numpy as np
 import ray
 import torch
 
+from camac_dra.cluster.work_time import WORK_CLOCK, WorkTime
+from camac_dra.config.schema import Config
 from camac_dra.models.devices import copy_to_cpu
 from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.training.algorithms.learner import Batch, Fragment, Learner, UpdateMetrics
@@ -22,10 +24,8 @@ from camac_dra.training.distributed.sharing import has_owners, make_peers
 from camac_dra.training.global_generators import seed_global_generators
 from camac_dra.training.metrics import Counters
 from camac_dra.training.rollout.sampling import EnvironmentFactory, EnvRunner
-from camac_dra.utils.cluster.work_time import WORK_CLOCK, WorkTime
 from camac_dra.utils.errors import PeerLostError
 from camac_dra.utils.logger import LogCollector
-from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import time_limit
 
 State = dict[str, Any]  # plain data with arrays, which Ray serialises much faster than tensors

@@ -13,6 +13,8 @@ import numpy as np
 import ray
 from ray.exceptions import RayError, RayTaskError
 
+from camac_dra.cluster.ray_session import in_short
+from camac_dra.config.schema import Config
 from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.training.algorithms.learner import Learner, UpdateMetrics
 from camac_dra.training.algorithms.ppo import PPO
@@ -30,10 +32,8 @@ from camac_dra.training.metrics import Counters
 from camac_dra.training.rollout.interface import Rollout
 from camac_dra.training.rollout.sampling import EnvironmentFactory
 from camac_dra.training.rollout.worker_pool import SAMPLE_TIMEOUT, STRAGGLER_TIMEOUT, WorkerPool
-from camac_dra.utils.cluster.ray_session import in_short
 from camac_dra.utils.errors import ClusterError
 from camac_dra.utils.logger import emit_records
-from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import seconds_left
 
 LEARN_TIMEOUT = 3600.0  # maximum seconds to wait for an update

@@ -3,9 +3,14 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from camac_dra.config.requirements import check_requirements, estimate_evaluation
+from camac_dra.config.schema import Config, EnvironmentConfig
+from camac_dra.config.schema.algorithms import bidding_spec
+from camac_dra.config.schema.model import MOST_LIKELY, SAMPLED
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.environment.settings import environment_section
 from camac_dra.models.acting import JointPolicy
+from camac_dra.reporting.progress import Display
 from camac_dra.training.evaluation.allocation.allocation_result import Comparison
 from camac_dra.training.evaluation.episodes import (
     EvaluationResult,
@@ -24,12 +29,7 @@ from camac_dra.training.evaluation.tasks.baselines import baselines_in_backgroun
 from camac_dra.training.evaluation.third_party.competition import Champion, comparable_score
 from camac_dra.training.evaluation.workers.spreading import Planned, evaluation_workers
 from camac_dra.training.starting_weights import with_starting_weights
-from camac_dra.utils.config.requirements import check_requirements, estimate_evaluation
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.reporting.progress import Display
-from camac_dra.utils.schema import Config, EnvironmentConfig
-from camac_dra.utils.schema.algorithms import bidding_spec
-from camac_dra.utils.schema.model import MOST_LIKELY, SAMPLED
 
 # Shares of the gain over untrained agents, for `is_still_improving`. Steady learning at a linearly decaying
 # rate has 0.25 of both.

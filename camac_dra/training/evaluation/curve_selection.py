@@ -4,9 +4,9 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from camac_dra.config.schema import Config
 from camac_dra.environment.score_metric import GAP, SHARED_METRICS, TARDINESS, ScoreMetric
 from camac_dra.training.evaluation.episodes import validation_episodes
-from camac_dra.utils.schema import Config
 
 OVERVIEW = "0_overview"  # sorts before all other groups
 TRAINING_REWARD = f"{OVERVIEW}/4_training_reward"

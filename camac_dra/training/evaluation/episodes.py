@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING, Any, Literal, TypeGuard, cast
 
 import numpy as np
 
+from camac_dra.config.schema import Config, EnvironmentConfig
+from camac_dra.config.schema.algorithms import bidding_spec
 from camac_dra.coordination.agreement import make_agreement
 from camac_dra.environment.agreement import AGREEMENTS, Agreement
 from camac_dra.environment.dynamics import dynamics_class
@@ -27,15 +29,13 @@ from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.environment.vector_environment import UnobservedEnvironment, VectorEnvironment
 from camac_dra.models.heuristics import RequestPolicy
+from camac_dra.reporting.statistics import Interval, stratified_bootstrap_interval
 from camac_dra.training.evaluation.ledger import Bookkeeper, Ledger, optimum_ledger
 from camac_dra.training.evaluation.progress import advance_stage
 from camac_dra.training.evaluation.verdict import NO_MESSAGES
 from camac_dra.utils.customisation import is_customised
 from camac_dra.utils.errors import ConfigurationError, OracleError, OutOfTimeError
 from camac_dra.utils.machine import release_freed_memory
-from camac_dra.utils.reporting.statistics import Interval, stratified_bootstrap_interval
-from camac_dra.utils.schema import Config, EnvironmentConfig
-from camac_dra.utils.schema.algorithms import bidding_spec
 from camac_dra.utils.shop import Schedule
 from camac_dra.utils.time_limit import StepBudget, check_time_left
 

@@ -14,16 +14,16 @@ from typing import Any
 
 import numpy as np
 
+from camac_dra.config.code_settings import iter_strings
+from camac_dra.config.data_files import data_digests
+from camac_dra.config.schema import Config, EnvironmentConfig
+from camac_dra.config.schema.scenarios import KINDS
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics_api import Dynamics, Records, dynamics_class, fit_to_data
 from camac_dra.environment.rewards.objective import drawn_weights
 from camac_dra.environment.settings import generators
 from camac_dra.training.evaluation.episodes import batch_seed
-from camac_dra.utils.config.code_settings import iter_strings
-from camac_dra.utils.data_files import data_digests
 from camac_dra.utils.errors import CamacError, counted
-from camac_dra.utils.schema import Config, EnvironmentConfig
-from camac_dra.utils.schema.scenarios import KINDS
 
 
 @dataclass(frozen=True)

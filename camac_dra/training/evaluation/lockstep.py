@@ -8,6 +8,7 @@ from collections.abc import Sequence
 import numpy as np
 import torch
 
+from camac_dra.config.schema.model import MOST_LIKELY
 from camac_dra.environment.observations.board_rows import PackedRows
 from camac_dra.environment.scenarios.job_shop.listed_auctions import ListedAuctions
 from camac_dra.environment.vector_environment import VectorEnvironment
@@ -15,7 +16,6 @@ from camac_dra.models.acting import JointPolicy
 from camac_dra.models.boards import BoardDecider, decide_alone
 from camac_dra.models.deciding import decide_together
 from camac_dra.training.evaluation.without_messages import WithoutMessages
-from camac_dra.utils.schema.model import MOST_LIKELY
 
 MAX_BATCHES = 8  # bounds the memory
 

@@ -10,7 +10,9 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import get_args
 
+from camac_dra.config.schema import Config
 from camac_dra.environment.heuristic import RequestPolicy
+from camac_dra.reporting.progress import EventWriter
 from camac_dra.training.evaluation.curve_selection import MIN_POINTS, PREVIEWS
 from camac_dra.training.evaluation.episodes import selection_seed
 from camac_dra.training.evaluation.tasks import task_for
@@ -19,9 +21,7 @@ from camac_dra.training.evaluation.third_party.competition import Champion
 from camac_dra.training.evaluation.verdict import Verdict, verdict_texts
 from camac_dra.training.evaluation.workers.spreading import Planned
 from camac_dra.utils.errors import OutOfTimeError
-from camac_dra.utils.file_handler import output_errors
-from camac_dra.utils.reporting.progress import EventWriter
-from camac_dra.utils.schema import Config
+from camac_dra.utils.files import output_errors
 from camac_dra.utils.time_limit import time_limit
 
 

@@ -13,7 +13,7 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:  # it loads torch, which the baselines' process avoids
-    from camac_dra.utils.reporting.progress import Display
+    from camac_dra.reporting.progress import Display
 
 _TOTAL = 1000  # units of progress in a comparison
 _MAX_UNFINISHED = 0.99

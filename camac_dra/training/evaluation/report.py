@@ -5,13 +5,13 @@ from dataclasses import replace
 
 import numpy as np
 
+from camac_dra.config.config_loader import as_yaml
+from camac_dra.config.schema import Config
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.environment.score_metric import ScoreMetric
+from camac_dra.reporting.page import Curves, Line, Page, PageSection
 from camac_dra.training.evaluation.result import ComparisonResult
 from camac_dra.training.evaluation.tasks import task_for
-from camac_dra.utils.config.config_loader import as_yaml
-from camac_dra.utils.reporting.page import Curves, Line, Page, PageSection
-from camac_dra.utils.schema import Config
 
 _SCORE = ScoreMetric("score", "max")
 _CONVERGED_SHARE = 0.95  # share of the total improvement at which training counts as converged

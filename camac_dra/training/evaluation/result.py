@@ -5,12 +5,12 @@ from typing import Any
 
 from rich.table import Table
 
+from camac_dra.config.schema import Config
 from camac_dra.environment.heuristic import RequestPolicy
+from camac_dra.reporting.page import Page
+from camac_dra.reporting.progress import make_result_table
 from camac_dra.training.evaluation.held_out import UNAUDITED, DataAudit
 from camac_dra.training.evaluation.verdict import Verdict
-from camac_dra.utils.reporting.page import Page
-from camac_dra.utils.reporting.progress import make_result_table
-from camac_dra.utils.schema import Config
 
 SINGLE_RUN_NOTE = "This is a single training run; another may do slightly better or worse."
 

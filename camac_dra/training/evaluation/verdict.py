@@ -10,8 +10,8 @@ from typing import Any, Literal, Self
 
 import numpy as np
 
+from camac_dra.reporting.statistics import LEVEL
 from camac_dra.utils import shell
-from camac_dra.utils.reporting.statistics import LEVEL
 
 UNTRAINED = "untrained"  # the row of the evaluated agents with their starting weights
 NEGLIGIBLE_SHARE = 0.005  # of the optimum; a smaller lead is a tie, however consistent it is

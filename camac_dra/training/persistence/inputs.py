@@ -5,12 +5,12 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
+from camac_dra.config.data_files import input_digests, option_digests
+from camac_dra.config.schema import Config
 from camac_dra.models.checkpoints import FOLDER, checkpoints_in, read_checkpoint
 from camac_dra.training.persistence.run_directory import RunDirectory, read_sessions
-from camac_dra.utils.data_files import input_digests, option_digests
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.machine import provenance
-from camac_dra.utils.schema import Config
 
 
 class OutputWatch:

@@ -32,7 +32,7 @@ from camac_dra.training.persistence.run_directory import (
 )
 from camac_dra.training.persistence.stores import Store
 from camac_dra.utils.errors import CamacError, CheckpointError, OutputError, first_line
-from camac_dra.utils.file_handler import atomic_directory, atomic_write_bytes
+from camac_dra.utils.files import atomic_directory, atomic_write_bytes
 from camac_dra.utils.time_limit import in_thread
 
 LEASE = ".lease"

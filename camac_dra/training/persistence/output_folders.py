@@ -6,7 +6,7 @@ from datetime import datetime
 from pathlib import Path
 
 from camac_dra.models.run_status import find_run_directory
-from camac_dra.utils.file_handler import claim_folder, missing_folders, output_errors, remove_empty
+from camac_dra.utils.files import claim_folder, missing_folders, output_errors, remove_empty
 from camac_dra.utils.job_paths import is_temporary, runs_folder
 
 

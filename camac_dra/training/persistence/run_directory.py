@@ -15,6 +15,9 @@ from typing import IO, Any
 import numpy as np
 from filelock import lock_descriptor
 
+from camac_dra.config.config_loader import as_portable_dict, as_yaml
+from camac_dra.config.schema import Config
+from camac_dra.config.schema.scenarios import READING
 from camac_dra.migrations.settings import ADDED_SETTINGS, FORMERLY_TRUE
 from camac_dra.models.checkpoints import (
     FOLDER,
@@ -29,12 +32,11 @@ from camac_dra.models.checkpoints import (
 )
 from camac_dra.models.run_status import PROVENANCE, open_runs
 from camac_dra.models.run_status import find_run_directory as find_run_directory
-from camac_dra.utils.config.config_loader import as_portable_dict, as_yaml
+from camac_dra.tables.file_handler import FileHandler
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, OutputError
-from camac_dra.utils.file_handler import (
+from camac_dra.utils.files import (
     PARTIAL,
     REPLACED,
-    FileHandler,
     StrPath,
     atomic_write_text,
     claim_folder,
@@ -45,8 +47,6 @@ from camac_dra.utils.file_handler import (
     writable_directory,
 )
 from camac_dra.utils.job_paths import persistent_output_path
-from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.scenarios import READING
 
 
 class CheckpointStore:

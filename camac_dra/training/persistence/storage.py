@@ -8,6 +8,11 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from camac_dra.config.code_settings import stored_config
+from camac_dra.config.config_file import dump_yaml
+from camac_dra.config.data_files import data_digests, replaced
+from camac_dra.config.schema import CHANGEABLE_ON_RESUME, Config
+from camac_dra.config.schema.scenarios import OPTIONS, READING, dynamics_section
 from camac_dra.migrations import settings as legacy
 from camac_dra.models.checkpoints import (
     FOLDER,
@@ -30,15 +35,10 @@ from camac_dra.training.persistence.run_directory import (
     recorded_data,
 )
 from camac_dra.training.persistence.stores import Store, check_no_credentials, is_url, url_below, working_copy
-from camac_dra.utils.config.code_settings import stored_config
-from camac_dra.utils.config.config_file import dump_yaml
-from camac_dra.utils.config.validation import warn_once
-from camac_dra.utils.data_files import data_digests, replaced
-from camac_dra.utils.file_handler import atomic_write_text
+from camac_dra.utils.files import atomic_write_text
 from camac_dra.utils.job_paths import persistent_output_path
+from camac_dra.utils.logger import warn_once
 from camac_dra.utils.machine import provenance
-from camac_dra.utils.schema import CHANGEABLE_ON_RESUME, Config
-from camac_dra.utils.schema.scenarios import OPTIONS, READING, dynamics_section
 
 
 @dataclass(frozen=True)

@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 from camac_dra.training.persistence.store_worker import ArrowFolder, serve
 from camac_dra.utils.child_process import ChildProcess
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.file_handler import atomic_write_bytes
+from camac_dra.utils.files import atomic_write_bytes
 from camac_dra.utils.urls import keys_in
 
 _USE_PROVIDERS_VARIABLES = "Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or your provider's equivalent"

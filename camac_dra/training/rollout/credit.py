@@ -12,11 +12,11 @@ from typing import Any
 import numpy as np
 
 from camac_dra.environment.adapters.sequential import SequentialEnvironment
-from camac_dra.environment.foreign import ThirdPartyEnvironment
-from camac_dra.environment.foreign.training_view import TrainingView
+from camac_dra.environment.third_party import ThirdPartyEnvironment
+from camac_dra.environment.third_party.training_view import TrainingView
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.migrations.stored_state import complete_credit_state
-from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.logger import warn_once
 
 SHORT_TRAJECTORY = 8  # actions; holding longer ones whole would make most samples of a waiting agent stale
 PROBATION_STEPS = 10  # after the first departure, in which an environment may show that it pays leavers

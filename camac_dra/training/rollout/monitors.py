@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from camac_dra.utils.schema import Config
+from camac_dra.config.schema import Config
 
 EARLY_SHARE = 0.1  # of a run's episodes, after which constant signals are reported
 MIN_EARLY_EPISODES = 2

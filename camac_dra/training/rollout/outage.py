@@ -2,8 +2,8 @@
 
 import time
 
+from camac_dra.config.schema import TrainingConfig
 from camac_dra.utils.errors import ClusterError
-from camac_dra.utils.schema import TrainingConfig
 
 MIN_WAIT_SECONDS = 120.0
 
@@ -33,7 +33,7 @@ class OutageTimer:
         waited = time.monotonic() - self._since
         if waited <= MIN_WAIT_SECONDS:  # do not query Ray yet: that blocks if the head node is down too
             return
-        from camac_dra.utils.cluster.nodes import WAIT_SECONDS, can_autoscale  # loads Ray
+        from camac_dra.cluster.nodes import WAIT_SECONDS, can_autoscale  # loads Ray
 
         # An autoscaler needs minutes to replace machines.
         limit = max(MIN_WAIT_SECONDS, self._training.wait_limit or WAIT_SECONDS * can_autoscale())

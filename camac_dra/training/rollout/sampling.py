@@ -12,7 +12,9 @@ from typing import Any
 import numpy as np
 import torch
 
-from camac_dra.environment.foreign.env_context import in_worker
+from camac_dra.cluster.work_time import WORK_CLOCK
+from camac_dra.config.schema import Config
+from camac_dra.environment.third_party.env_context import in_worker
 from camac_dra.environment.vector_api import StepResult, VectorMultiAgentEnvironment
 from camac_dra.environment.vector_environment import shuffle_instances, skip_played_instances
 from camac_dra.migrations.stored_state import complete_sampling_state
@@ -24,11 +26,9 @@ from camac_dra.training.algorithms.learner import Fragment, Learner, moved_steps
 from camac_dra.training.metrics import Counters
 from camac_dra.training.rollout.credit import Outcomes, RewardCredit, team_column
 from camac_dra.training.rollout.monitors import ExperienceMonitor, RewardClipper
-from camac_dra.utils.cluster.work_time import WORK_CLOCK
 from camac_dra.utils.customisation import Fixed
 from camac_dra.utils.errors import ActionError, ConfigurationError, EpisodesLostError
 from camac_dra.utils.machine import keep_freed_memory, release_freed_memory
-from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import seconds_left
 
 logger = logging.getLogger(__name__)

@@ -8,12 +8,12 @@ from typing import Any
 import ray
 from ray.exceptions import RayError, RayTaskError
 
+from camac_dra.cluster.ray_session import in_short
 from camac_dra.training.algorithms.learner import Fragment, Learner
 from camac_dra.training.metrics import Counters
 from camac_dra.training.rollout.interface import CentralRollout
 from camac_dra.training.rollout.sampling import EnvRunner
 from camac_dra.training.rollout.worker_pool import SAMPLE_TIMEOUT, STRAGGLER_TIMEOUT, WorkerPool
-from camac_dra.utils.cluster.ray_session import in_short
 
 MAX_LAG = 1  # of the sampling weights, in updates
 

@@ -8,10 +8,10 @@ from typing import Any
 import ray
 from ray.exceptions import ActorDiedError, RayError
 
+from camac_dra.cluster.nodes import free_resources
+from camac_dra.cluster.ray_session import in_short
+from camac_dra.cluster.ray_settings import ensure_ray
 from camac_dra.training.worker_start import constructor_failure
-from camac_dra.utils.cluster.nodes import free_resources
-from camac_dra.utils.cluster.ray_session import in_short
-from camac_dra.utils.cluster.ray_settings import ensure_ray
 from camac_dra.utils.errors import ConfigurationError
 
 START_TIMEOUT = 600.0  # seconds to wait for a worker to start

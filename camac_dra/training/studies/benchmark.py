@@ -23,9 +23,15 @@ from typing import Any
 from ray import tune
 from ray.tune import Callback, FailureConfig, RunConfig, Stopper, TuneConfig, Tuner
 
+from camac_dra.cluster.ray_session import in_short, ray_session, resources_of
+from camac_dra.config.config_file import SHIPPED, parse_yaml, read_config_file
+from camac_dra.config.config_loader import as_yaml, build_config
+from camac_dra.config.data_files import input_digests
+from camac_dra.config.schema import Config
 from camac_dra.environment.dynamics_api import make_room_for_data
 from camac_dra.environment.score_metric import METRIC_SCORE
 from camac_dra.models.policy_loading import load_policy, saved_config
+from camac_dra.tables.file_handler import FileHandler
 from camac_dra.training.environments import check_training_setup
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.tasks.task import Task
@@ -47,20 +53,9 @@ from camac_dra.training.studies.tuning import (
     wait_for_trials,
 )
 from camac_dra.training.worker_start import local_failure
-from camac_dra.utils.cluster.ray_session import in_short, ray_session, resources_of
-from camac_dra.utils.config.config_file import SHIPPED, parse_yaml, read_config_file
-from camac_dra.utils.config.config_loader import as_yaml, build_config
-from camac_dra.utils.data_files import input_digests
 from camac_dra.utils.errors import CamacError, ConfigurationError, WorkerStartError, check_one_of
-from camac_dra.utils.file_handler import (
-    FileHandler,
-    atomic_write_bytes,
-    atomic_write_text,
-    json_bytes,
-    writable_directory,
-)
+from camac_dra.utils.files import atomic_write_bytes, atomic_write_text, json_bytes, writable_directory
 from camac_dra.utils.imports import CODE_SETTINGS
-from camac_dra.utils.schema import Config
 
 RUNS = "runs"
 TUNE = "tune"

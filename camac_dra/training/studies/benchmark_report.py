@@ -28,12 +28,7 @@ import numpy as np
 import pandas as pd
 from rich.table import Table as ScreenTable
 
-from camac_dra.training.evaluation.tasks import task_for
-from camac_dra.training.persistence.run_directory import METRICS, REPORT
-from camac_dra.training.studies.benchmark import RULES, Run, earned, scored
-from camac_dra.utils.errors import OutputError
-from camac_dra.utils.file_handler import FileHandler
-from camac_dra.utils.reporting.page import (
+from camac_dra.reporting.page import (
     KINDS,
     Curves,
     Finding,
@@ -43,14 +38,19 @@ from camac_dra.utils.reporting.page import (
     PageTable,
     make_dot_entry,
 )
-from camac_dra.utils.reporting.progress import make_result_table
-from camac_dra.utils.reporting.statistics import (
+from camac_dra.reporting.progress import make_result_table
+from camac_dra.reporting.statistics import (
     Interval,
     interquartile_mean,
     performance_profile,
     probability_of_improvement,
     stratified_bootstrap_interval,
 )
+from camac_dra.tables.file_handler import FileHandler
+from camac_dra.training.evaluation.tasks import task_for
+from camac_dra.training.persistence.run_directory import METRICS, REPORT
+from camac_dra.training.studies.benchmark import RULES, Run, earned, scored
+from camac_dra.utils.errors import OutputError
 
 Rows = list[dict[str, Any]]  # of a table
 

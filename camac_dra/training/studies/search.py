@@ -24,6 +24,13 @@ from ray.tune import RunConfig, TuneConfig, Tuner
 from ray.tune.schedulers import ASHAScheduler
 from ray.tune.search import BasicVariantGenerator
 
+from camac_dra.cluster.ray_session import in_short, resources_of
+from camac_dra.config.code_settings import find_code_settings, iter_strings
+from camac_dra.config.config_file import parse_yaml, read_config_file
+from camac_dra.config.config_loader import as_yaml, build_config
+from camac_dra.config.schema import Config
+from camac_dra.config.validation import shown
+from camac_dra.tables.file_handler import FileHandler
 from camac_dra.training.algorithms.learner import total_env_steps
 from camac_dra.training.environments import check_training_setup
 from camac_dra.training.evaluation.tasks import task_for
@@ -39,15 +46,9 @@ from camac_dra.training.persistence.run_directory import (
 )
 from camac_dra.training.studies.tuning import open_trial, prepare_trial_process, run_tuner
 from camac_dra.training.training_loop import Status
-from camac_dra.utils.cluster.ray_session import in_short, resources_of
-from camac_dra.utils.config.code_settings import find_code_settings, iter_strings
-from camac_dra.utils.config.config_file import parse_yaml, read_config_file
-from camac_dra.utils.config.config_loader import as_yaml, build_config
-from camac_dra.utils.config.validation import shown
 from camac_dra.utils.errors import CamacError, CheckpointError, ConfigurationError, OutputError, check_one_of
-from camac_dra.utils.file_handler import FileHandler, atomic_write_text, writable_directory
+from camac_dra.utils.files import atomic_write_text, writable_directory
 from camac_dra.utils.imports import SCRIPT
-from camac_dra.utils.schema import Config
 
 TRIALS = "trials"
 TUNE = "tune"

@@ -9,10 +9,10 @@ from typing import Any
 import ray
 from ray.exceptions import RayError
 
+from camac_dra.cluster.ray_settings import pinned_actor_options
+from camac_dra.config.schema import Config
 from camac_dra.training.persistence.mirror import mirrored
 from camac_dra.training.persistence.stores import Store, StoreHost
-from camac_dra.utils.cluster.ray_settings import pinned_actor_options
-from camac_dra.utils.schema import Config
 
 ANSWER_SECONDS = 120.0
 

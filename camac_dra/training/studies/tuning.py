@@ -7,12 +7,12 @@ from pathlib import Path
 
 from ray.tune import ResultGrid, Tuner
 
+from camac_dra.cluster.nodes import wait_for_resources
+from camac_dra.cluster.ray_session import quiet_ray, resources_of
+from camac_dra.config.schema import Config
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.persistence.run_directory import wait_until_unlocked
-from camac_dra.utils.cluster.nodes import wait_for_resources
-from camac_dra.utils.cluster.ray_session import quiet_ray, resources_of
 from camac_dra.utils.machine import available_cores
-from camac_dra.utils.schema import Config
 from camac_dra.utils.signals import preserve_handlers
 
 # Tune never removes its handler for these, which would swallow the next Ctrl-C. Windows has no SIGUSR1.

@@ -24,16 +24,16 @@ import numpy as np
 from _fields import QUICK_MINUTES, compare_with_baselines, train_seeds
 from _training_runs import positive
 
+from camac_dra.cluster.ray_session import quiet_ray
+from camac_dra.config.command_line import parse_arguments, run_command
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import EnvironmentConfig
 from camac_dra.environment.scenarios.cloud import PARTS
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.heuristics import RequestPolicy, heuristics_of
 from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.utils.cluster.ray_session import quiet_ray
-from camac_dra.utils.command_line import parse_arguments, run_command
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.schema import EnvironmentConfig
 
 CONFIG = Path(__file__).resolve().parents[3] / "rllib_configs" / "cloud.yaml"
 HOSTS = "openb_node_list_gpu_node.csv"

@@ -13,7 +13,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from _fields import parse_options, run
 
-from camac_dra.utils.command_line import run_command
+from camac_dra.config.command_line import run_command
 
 
 def main() -> int:

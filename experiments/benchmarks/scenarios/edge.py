@@ -21,13 +21,13 @@ from _fields import CONFIGS, full_size_variants, parse_options, run
 from matplotlib.axes import Axes
 from matplotlib.collections import LineCollection
 
+from camac_dra.config.command_line import run_command
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import EnvironmentConfig
 from camac_dra.environment.scenarios.edge import Edge
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import RequestPolicy, heuristics_of
 from camac_dra.models.policy_loading import load_policy_for
-from camac_dra.utils.command_line import run_command
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.schema import EnvironmentConfig
 
 FILES = {
     "sites": "Read the servers' LATITUDE and LONGITUDE on the original map from FILE.",

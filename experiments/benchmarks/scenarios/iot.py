@@ -21,11 +21,11 @@ import matplotlib.pyplot as plt
 import numpy as np
 from _fields import CONFIGS, full_size_variants, parse_options, run
 
+from camac_dra.config.command_line import run_command
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import RequestPolicy, heuristics_of
 from camac_dra.models.policy_loading import load_policy_for
-from camac_dra.utils.command_line import run_command
-from camac_dra.utils.config.config_loader import build_config
 
 FILES = {
     "links": "Also evaluate the full size on the trace of delivery ratios in FILE.",

@@ -18,14 +18,14 @@ import numpy as np
 from _fields import Variant, parse_options, run
 from matplotlib.figure import Figure
 
+from camac_dra.config.command_line import run_command
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.oracle import record_episodes, solve_oracle
 from camac_dra.environment.scenarios.dispatching import MostWork
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import RequestPolicy
 from camac_dra.models.policy_loading import load_policy_for
-from camac_dra.utils.command_line import run_command
-from camac_dra.utils.config.config_loader import build_config
 
 PLOTTED_INSTANCE = "la18"
 

@@ -21,13 +21,13 @@ import matplotlib.pyplot as plt
 import numpy as np
 from _fields import Variant, parse_options, run
 
+from camac_dra.config.command_line import run_command
+from camac_dra.config.schema import Config
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.models.heuristics import RequestPolicy, make_heuristic
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.utils.command_line import run_command
-from camac_dra.utils.schema import Config
 
 BASELINE = "least_laxity"
 MIN_ENERGY = 1e-9  # keeps the emission rate of a day without cars finite

@@ -18,13 +18,13 @@ import numpy as np
 from _fields import Variant, parse_options, run
 from matplotlib.figure import Figure
 
+from camac_dra.config.command_line import run_command
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import EnvironmentConfig
 from camac_dra.environment.scenarios.supply_chain import BaseStock
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import RequestPolicy
 from camac_dra.models.policy_loading import load_policy_for
-from camac_dra.utils.command_line import run_command
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.schema import EnvironmentConfig
 
 PUBLISHED = (98, 213, 415)  # base-stock levels for or-gym's problem
 

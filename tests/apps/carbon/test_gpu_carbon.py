@@ -3,11 +3,11 @@
 import numpy as np
 import pytest
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import EnvironmentConfig
 from camac_dra.environment.oracle import record_episodes
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema import EnvironmentConfig
 
 PROBLEM = build_config("gpu_carbon").environment
 

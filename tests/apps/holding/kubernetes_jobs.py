@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from camac_dra.apps.holding.schedulers import kubernetes_jobs as jobs
-from tests.deployment.kubernetes_teams import RUNNING, SUCCEEDED, Team, kubeconfig, pod_spec
+from tests.apps.plants.kubernetes_teams import RUNNING, SUCCEEDED, Team, kubeconfig, pod_spec
 from tests.real_kubernetes import ControlPlane, eventually
 
 MANIFEST = Path(__file__).resolve().parents[3] / jobs.MANIFEST

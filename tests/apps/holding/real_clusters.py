@@ -8,7 +8,7 @@ from dataclasses import replace
 from camac_dra.apps.holding.schedulers.scheduler import Job, JobState, Listing, Scheduler
 from tests import real_slurm
 from tests.apps.holding import kubernetes_jobs
-from tests.deployment.kubernetes_teams import Team
+from tests.apps.plants.kubernetes_teams import Team
 from tests.real_kubernetes import ControlPlane, eventually
 
 SLOTS = 8  # jobs that run at once

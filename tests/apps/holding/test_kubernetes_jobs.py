@@ -15,8 +15,8 @@ from camac_dra.apps.holding.schedulers import kubernetes_jobs as jobs
 from camac_dra.apps.holding.schedulers import suspension
 from camac_dra.apps.holding.schedulers.kubernetes_jobs import KubernetesScheduler
 from camac_dra.apps.holding.schedulers.scheduler import Job, JobState
-from camac_dra.deployment.plants import http_client
-from camac_dra.deployment.plants.kubernetes import api
+from camac_dra.apps.plants import http_client
+from camac_dra.apps.plants.kubernetes import api
 from camac_dra.utils.errors import ConfigurationError
 from tests.apps.holding.kubernetes_jobs import (
     CRONJOB,
@@ -32,7 +32,7 @@ from tests.apps.holding.kubernetes_jobs import (
     suspended,
     token,
 )
-from tests.deployment.kubernetes_teams import Team, account_token, kubeconfig, pod_spec
+from tests.apps.plants.kubernetes_teams import Team, account_token, kubeconfig, pod_spec
 from tests.real_kubernetes import eventually
 
 ACCOUNTS = f"system:serviceaccount:{NAMESPACE}"

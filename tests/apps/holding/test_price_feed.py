@@ -18,18 +18,18 @@ from numpy.testing import assert_array_equal
 
 from camac_dra.apps.holding.deployment.price_feed import PriceFeed
 from camac_dra.apps.holding.prices import HISTORY
+from camac_dra.apps.plants import http_client, price_loader
+from camac_dra.apps.plants.price_loader import PriceService
 from camac_dra.coordination.live_price import Fault
-from camac_dra.deployment.plants import http_client, price_loader
-from camac_dra.deployment.plants.price_loader import PriceService
 from camac_dra.deployment.runtime.connection import open_plant
 from camac_dra.tables.io.formats import from_json
 from camac_dra.tables.io.json_records import SeriesChoice
 from camac_dra.tables.prices.options import PriceOptions
 from camac_dra.tables.prices.reading import read_prices
 from camac_dra.utils.errors import ConfigurationError, PlantError, TraceError
+from tests.apps.plants.test_price_file import write_price_file
 from tests.coordination.priced_plants import HOUR, NOON, traced
 from tests.coordination.small_plants import Request, serving
-from tests.deployment.test_price_file import write_price_file
 
 MANUAL = Path(__file__).parents[3] / "docs" / "deployment.md"
 TOKEN = "a-made-up-token"

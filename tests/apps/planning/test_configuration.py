@@ -9,8 +9,9 @@ from camac_dra.apps.planning import make_plan
 from camac_dra.apps.planning.cli.init import OPTIONS
 from camac_dra.apps.planning.cli.init_config import init
 from camac_dra.apps.planning.configuration import Derived, configuration
+from camac_dra.apps.planning.demand.reading import read_demand
 from camac_dra.run import main
-from camac_dra.tables import Columns, read_demand
+from camac_dra.tables.options import Columns
 from camac_dra.utils.errors import TraceError
 
 

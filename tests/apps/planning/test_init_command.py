@@ -9,10 +9,10 @@ import pytest
 import camac_dra
 from camac_dra.apps.planning import configuration
 from camac_dra.apps.planning.cli.init_config import derive_schedule
+from camac_dra.apps.planning.demand.series import Demand
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment import VectorEnvironment
 from camac_dra.run import main
-from camac_dra.tables import Demand
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import OutputError
 
 DATA = Path(camac_dra.__file__).parent / "environment" / "data"

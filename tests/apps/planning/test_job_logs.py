@@ -8,8 +8,8 @@ import pandas as pd
 import pytest
 
 from camac_dra.apps.planning import make_plan
+from camac_dra.apps.planning.demand.reading import read_demand
 from camac_dra.run import main
-from camac_dra.tables import read_demand
 from camac_dra.utils.errors import TraceError
 
 START = pd.Timestamp("2025-03-03 00:10")

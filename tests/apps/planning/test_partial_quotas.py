@@ -9,7 +9,7 @@ import yaml
 
 from camac_dra.apps.planning.inputs import Case, Source, read_case
 from camac_dra.run import main
-from camac_dra.tables import Columns
+from camac_dra.tables.options import Columns
 from camac_dra.utils.errors import TraceError
 
 CPU = "AllocTRES cpu"

@@ -7,8 +7,10 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from camac_dra.apps.planning.demand.reading import read_demand
+from camac_dra.apps.planning.demand.series import Demand
 from camac_dra.apps.planning.quotas import Quotas, read_quotas
-from camac_dra.tables import Columns, Demand, read_demand
+from camac_dra.tables.options import Columns
 from camac_dra.utils.errors import TraceError
 
 

@@ -10,8 +10,9 @@ import pytest
 import yaml
 
 from camac_dra.apps.planning import make_plan
+from camac_dra.apps.planning.demand.reading import read_demand
 from camac_dra.run import main
-from camac_dra.tables import Columns, read_demand
+from camac_dra.tables.options import Columns
 from camac_dra.utils.errors import ConfigurationError, TraceError
 
 

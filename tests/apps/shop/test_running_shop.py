@@ -14,6 +14,7 @@ import pytest
 from camac_dra.apps.shop.running_shop import Dispatcher, Operation, ShopRequest, deploy_shop, read_state
 from camac_dra.apps.shop.running_shop.deployment import ShopDeployment, agent_of
 from camac_dra.apps.shop.running_shop.plant import names_running_shop
+from camac_dra.config.config_loader import build_config
 from camac_dra.coordination.plant import SimulatedPlant
 from camac_dra.deployment.runtime.decision import AgentAnswer
 from camac_dra.deployment.runtime.deploy import Request, deploy
@@ -25,7 +26,6 @@ from camac_dra.models import load_policy
 from camac_dra.run import main
 from camac_dra.tables.order_table.options import ReadOptions
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import CapabilityError, ConfigurationError, PlantError, TraceError
 from examples.simpy_shop import SimPyShop, make_server, random_orders
 

@@ -9,10 +9,10 @@ from itertools import groupby
 
 import pytest
 
+from camac_dra.apps.plants import http_client
 from camac_dra.apps.shop.running_shop import ShopRequest, deploy_shop, odd_rows, read_state
 from camac_dra.apps.shop.running_shop.odd_rows import PartialState
 from camac_dra.apps.shop.running_shop.plant import WebShop
-from camac_dra.deployment.plants import http_client
 from camac_dra.models import load_policy
 from camac_dra.run import main
 from camac_dra.tables.order_table.options import ReadOptions

@@ -10,6 +10,8 @@ from typing import Any
 import numpy as np
 import pytest
 
+from camac_dra.config.schema.environment import EnvironmentConfig
+from camac_dra.config.schema.traces import SessionsConfig
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import make_dynamics
 from camac_dra.environment.scenarios.cloud_workload import MODELS, Workload
@@ -17,8 +19,6 @@ from camac_dra.environment.scenarios.smart_grid.prices import slot_prices
 from camac_dra.environment.scenarios.smart_grid.session_table import read_sessions
 from camac_dra.tables.strict_csv import Trace
 from camac_dra.utils.errors import ConfigurationError, TraceError
-from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.schema.traces import SessionsConfig
 from tests.tables.test_workbook import a_workbook
 
 GERMAN = "site;unit_cost\nKöln;1.250,5\nUlm;2,125\n"
@@ -90,7 +90,7 @@ def test_cells_and_line_numbers_match_the_csv_module(
     reader = csv.reader(io.StringIO(text), delimiter=sign)
     expected = [[cell.strip() for cell in [*row, ""][:2]] for row in reader if "".join(row).strip()][1:]
     content = text.replace("\n", rng.choice(["\n", "\r\n", "\r"])).encode(rng.choice(["utf-8", "utf-16"]))
-    monkeypatch.setattr("camac_dra.utils.tabular.text._CHUNK", rng.randrange(12, 60))
+    monkeypatch.setattr("camac_dra.tables.text.text._CHUNK", rng.randrange(12, 60))
     trace = Trace(write_file(tmp_path, content), ["a", "b"])
     rows_read = zip(trace.text("a", optional=True), trace.text("b", optional=True), strict=True)
     assert list(map(list, rows_read)) == expected

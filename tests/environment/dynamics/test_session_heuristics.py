@@ -8,6 +8,7 @@ import pandas as pd
 import pytest
 
 import camac_dra.environment
+from camac_dra.config.validation import validated
 from camac_dra.environment.oracle import record_episodes, solve_oracle
 from camac_dra.environment.scenarios.smart_grid.heuristics import (
     SESSION_HEURISTICS,
@@ -20,7 +21,6 @@ from camac_dra.environment.scenarios.smart_grid.heuristics import (
 )
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import HEURISTICS, Heuristic, heuristics_of
-from camac_dra.utils.config.validation import validated
 from camac_dra.utils.errors import ConfigurationError
 
 DAY = "2019-07-01T"

@@ -7,14 +7,14 @@ from typing import Any
 import numpy as np
 import pytest
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment import VectorEnvironment
 from camac_dra.environment.scenarios.cloud import Cloud
 from camac_dra.environment.scenarios.cloud_workload import TypicalPods, Workload, max_usable_gpus
 from camac_dra.models.heuristics import heuristics_of
 from camac_dra.training.evaluation.comparison import compare
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import TraceError
-from camac_dra.utils.schema.environment import EnvironmentConfig
 
 HOSTS = "cpu_milli,memory_mib,gpu,model\n"
 PODS = "cpu_milli,memory_mib,num_gpu,gpu_milli"

@@ -7,13 +7,13 @@ import pandas as pd
 import pytest
 
 from camac_dra.cli.data import with_data
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 from camac_dra.environment.dynamics_api import dynamics_class, fit_to_data
 from camac_dra.environment.scenarios.cloud_workload import MODELS, Workload
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.training.persistence.storage import stored
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import CamacError
-from camac_dra.utils.schema import Config
 
 HOSTS = "cpu_milli,memory_mib,gpu,model,count\n8000,4096,2,A10,20\n8000,4096,2,L4,20\n"
 HOURS = pd.date_range("2024-03-01", periods=100, freq="h")

@@ -8,14 +8,14 @@ import networkx as nx
 import numpy as np
 import pytest
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment import VectorEnvironment
 from camac_dra.environment.scenarios.edge import Edge, best_split
 from camac_dra.models.heuristics import heuristics_of
 from camac_dra.run import main
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError, TraceError
-from camac_dra.utils.schema.environment import EnvironmentConfig
 
 SMALL = {"num_agents": 6, "num_resources": 3, "action_size": 2, "max_episode_length": 8}
 

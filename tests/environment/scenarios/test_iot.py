@@ -7,13 +7,13 @@ from typing import Any
 import numpy as np
 import pytest
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment import VectorEnvironment
 from camac_dra.environment.scenarios.iot import Iot, draw_links, read_links
 from camac_dra.models.heuristics import heuristics_of
 from camac_dra.training.evaluation.comparison import compare
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError, TraceError
-from camac_dra.utils.schema.environment import EnvironmentConfig
 
 SMALL = {"num_agents": 5, "num_resources": 2, "action_size": 5, "max_episode_length": 10}
 

@@ -8,15 +8,15 @@ from typing import Any
 import numpy as np
 import pytest
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment import VectorEnvironment
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.scenarios import shop_floor
 from camac_dra.environment.scenarios.manufacturing import Manufacturing
 from camac_dra.models.heuristics import heuristics_of
 from camac_dra.training.evaluation.episodes import evaluate, reference_points
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError, TraceError
-from camac_dra.utils.schema.environment import EnvironmentConfig
 
 PUBLISHED = "builtin:job_shop/instances.csv.gz"
 MAKESPANS = Path(__file__).with_name("job_shop_makespans.csv")

@@ -11,15 +11,15 @@ import pytest
 import yaml
 
 from camac_dra.cli.data import with_data
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment.oracle import record_episodes, solve_oracle
 from camac_dra.environment.scenarios.smart_grid.session_table import read_whole_stays
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.run import main
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError, TraceError
+from camac_dra.utils.logger import warn_once
 from tests.recipes import Recipe
 from tests.tables.test_workbook import a_workbook
 

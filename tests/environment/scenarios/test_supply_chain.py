@@ -7,14 +7,14 @@ from typing import Any
 import numpy as np
 import pytest
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import EnvironmentConfig
 from camac_dra.environment import VectorEnvironment
 from camac_dra.environment.oracle import record_episodes, solve_oracle
 from camac_dra.environment.scenarios.supply_chain import BaseStock, SupplyChain
 from camac_dra.models.heuristics import heuristics_of
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema import EnvironmentConfig
 
 CONFIG = Path(__file__).resolve().parents[3] / "rllib_configs" / "supply_chain.yaml"
 # Example 6.1 of Snyder and Shen, "Fundamentals of Supply Chain Theory", in stockpyl. There a stage that

@@ -10,16 +10,16 @@ from typing import TYPE_CHECKING, Any
 from camac_dra.cli.output import curves_command, format_command
 from camac_dra.cli.session import prepare_session
 from camac_dra.cli.train import show_results, train_and_evaluate
-from camac_dra.utils.command_line import Command, check_no_settings
-from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.reporting.page import PageSection
+from camac_dra.config.command_line import Command, check_no_settings
+from camac_dra.config.config_loader import build_config
+from camac_dra.reporting.page import PageSection
 
 if TYPE_CHECKING:
     from camac_dra.deployment.runtime.report import Deployed
+    from camac_dra.reporting.progress import Display
     from camac_dra.training.evaluation.allocation.priced_result import PricedComparison
     from camac_dra.training.evaluation.result import ComparisonResult
     from camac_dra.training.experiment import Experiment
-    from camac_dra.utils.reporting.progress import Display
 
 EXAMPLE = "gpu_teams"  # the job's demand, by its example name in `plan`
 
@@ -49,8 +49,8 @@ def _carbon(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 def _show_result(
     experiment: Experiment, comparison: ComparisonResult, deployed: Deployed | None, display: Display
 ) -> None:
+    from camac_dra.reporting.progress import show
     from camac_dra.training.evaluation.allocation.priced_result import PricedComparison
-    from camac_dra.utils.reporting.progress import show
 
     assert deployed is not None
     display.say("")

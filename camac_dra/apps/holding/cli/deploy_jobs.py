@@ -8,9 +8,9 @@ from contextlib import closing
 from camac_dra.cli.options import SCHEDULER
 from camac_dra.cli.output import curves_command, print_location
 from camac_dra.cli.session import cluster_address, prepare_session
-from camac_dra.utils.command_line import EXIT_SIGNAL_BASE
+from camac_dra.config.command_line import EXIT_SIGNAL_BASE
 from camac_dra.utils.errors import ConfigurationError, PlantError
-from camac_dra.utils.file_handler import atomic_write_bytes, json_bytes
+from camac_dra.utils.files import atomic_write_bytes, json_bytes
 
 _REQUEST = ("--plant", "--shadow", "--wait_cost", "--interval", "--steps", "--agents_per_actor", "--log")
 _ACCEPTED = (*SCHEDULER, *_REQUEST, "--price", "--address", "--json", "--quiet")

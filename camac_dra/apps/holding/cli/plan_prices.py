@@ -20,6 +20,9 @@ from camac_dra.apps.planning.cli.prices import (
     read_price_table,
     reading_options,
 )
+from camac_dra.apps.planning.demand.prices import align_prices
+from camac_dra.apps.planning.demand.series import Demand
+from camac_dra.apps.planning.demand.time_zones import demand_zone
 from camac_dra.apps.planning.inputs import resolve_example
 from camac_dra.apps.planning.phrases import as_arguments
 from camac_dra.apps.planning.price_summary import describe_prices
@@ -27,12 +30,11 @@ from camac_dra.apps.planning.progress import Screen
 from camac_dra.apps.planning.report import CapacityPlan, parse_options, read_table
 from camac_dra.cli.output import format_command
 from camac_dra.environment.dynamics.publication import Publication
-from camac_dra.tables import Demand
 from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.cells.timestamps import DAY, HOUR
-from camac_dra.tables.prices.alignment import MAX_MISSING, align_prices
+from camac_dra.tables.prices.alignment import MAX_MISSING
 from camac_dra.tables.prices.series import PriceTable, spread_of
-from camac_dra.tables.prices.time_zones import dates_of, demand_zone, unix_times, wall_clock
+from camac_dra.tables.prices.time_zones import dates_of, unix_times, wall_clock
 from camac_dra.utils import shell
 from camac_dra.utils.errors import ConfigurationError, TraceError
 

@@ -12,10 +12,10 @@ from ray.exceptions import RayError
 
 from camac_dra.apps.holding.outlook import Outlook
 from camac_dra.apps.holding.policy import Decisions, decide
+from camac_dra.cluster.ray_session import in_short
 from camac_dra.deployment.runtime.placement import Placement, is_head_reachable, usable_cores
-from camac_dra.utils.cluster.ray_session import in_short
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import FleetError
+from camac_dra.utils.logger import warn_once
 
 AGENTS_PER_ACTOR = 100
 ANSWER_SECONDS = 60.0  # includes starting a process

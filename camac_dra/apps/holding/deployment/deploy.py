@@ -17,10 +17,10 @@ from camac_dra.apps.holding.deployment.report import SHADOW_NOTE, Report
 from camac_dra.apps.holding.policy import WAIT_COST, check_wait_cost
 from camac_dra.apps.holding.schedulers import open_scheduler
 from camac_dra.apps.holding.schedulers.scheduler import UNITS
+from camac_dra.cluster.ray_session import ray_session
 from camac_dra.migrations.stored_state import unrecorded_holding_unit
 from camac_dra.tables.cells.timestamps import HOUR
 from camac_dra.tables.prices.options import PriceOptions
-from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.errors import ConfigurationError, PlantError
 from camac_dra.utils.job_paths import runs_folder
 from camac_dra.utils.signals import HANGUP, handling

@@ -15,12 +15,12 @@ import pandas as pd
 from camac_dra.apps.holding.jobs import JOB
 from camac_dra.apps.holding.prices import HourlyPrices
 from camac_dra.apps.holding.schedulers.scheduler import RELEASABLE, Job, JobState, Listing
+from camac_dra.config.schema.traces import ALWAYS
 from camac_dra.environment.dynamics.publication import Publication
 from camac_dra.migrations.stored_state import complete_holding_history
 from camac_dra.tables.cells.timestamps import DAY, HOUR
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.file_handler import atomic_write_bytes
-from camac_dra.utils.schema.traces import ALWAYS
+from camac_dra.utils.files import atomic_write_bytes
 
 MAX_FINISHED = 100_000
 MAX_AGE = 366 * DAY  # of prices and finished jobs

@@ -12,11 +12,11 @@ from camac_dra.apps.holding.deployment.history import History
 from camac_dra.apps.holding.deployment.report import Report
 from camac_dra.deployment.runtime.ledger import log_rows
 from camac_dra.deployment.runtime.plant_thread import count_problem
+from camac_dra.reporting.progress import EventWriter
+from camac_dra.reporting.reports import escape_csv_cell
 from camac_dra.training.persistence.run_directory import lock_directory
 from camac_dra.utils.errors import escape_unprintable
-from camac_dra.utils.file_handler import writable_directory
-from camac_dra.utils.reporting.progress import EventWriter
-from camac_dra.utils.reporting.reports import escape_csv_cell
+from camac_dra.utils.files import writable_directory
 
 RELEASES, HISTORY, REPORT = "releases.csv", "history.npz", "report.html"
 COLUMNS = ("time", "action", "job", "name", "team", "reason", "tasks", "size", "waited", "price", "advantage")

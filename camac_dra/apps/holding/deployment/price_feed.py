@@ -10,16 +10,16 @@ import numpy as np
 import pandas as pd
 
 from camac_dra.apps.holding.prices import HISTORY, HORIZON, HourlyPrices
+from camac_dra.apps.plants.price_loader import PriceLoader
+from camac_dra.config.schema.traces import ALWAYS
 from camac_dra.coordination.live_price import NoPrice
-from camac_dra.deployment.plants.price_loader import PriceLoader
 from camac_dra.environment.dynamics.publication import Publication
 from camac_dra.tables.cells.timestamps import HOUR
 from camac_dra.tables.prices.options import PriceOptions
 from camac_dra.tables.prices.reading import read_prices
 from camac_dra.tables.prices.series import PriceTable
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema.traces import ALWAYS
+from camac_dra.utils.logger import warn_once
 
 _RESOURCES = ("jobs",)  # one price applies to all of them
 _SLOT = 300.0  # seconds; an hour is remembered in parts, since one answer may cover only some of it

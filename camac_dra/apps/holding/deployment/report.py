@@ -14,8 +14,8 @@ from camac_dra.apps.holding.deployment.history import History, as_jobs, hourly_p
 from camac_dra.apps.holding.effect import Effect
 from camac_dra.apps.holding.replay import replay
 from camac_dra.apps.planning.backfilling import EasyScheduler
+from camac_dra.reporting.page import Finding, Page, PageSection, PageTable
 from camac_dra.tables.cells.timestamps import HOUR
-from camac_dra.utils.reporting.page import Finding, Page, PageSection, PageTable
 
 SHADOW_NOTE = "Shadow mode releases nothing, so marked jobs wait until their latest release time."
 _ASSUMED = (

@@ -9,9 +9,9 @@ from dataclasses import replace
 
 from camac_dra.apps.holding.schedulers import suspension
 from camac_dra.apps.holding.schedulers.scheduler import CPUS, GPUS, UNITS, Job, JobState, Listing
-from camac_dra.deployment.plants.kubernetes.api import PAGE, Api, Object, in_parallel, path_of
-from camac_dra.deployment.plants.kubernetes.nodes import read_supply
-from camac_dra.deployment.plants.kubernetes.workloads import Resources, end_condition, parse_timestamp
+from camac_dra.apps.plants.kubernetes.api import PAGE, Api, Object, in_parallel, path_of
+from camac_dra.apps.plants.kubernetes.nodes import read_supply
+from camac_dra.apps.plants.kubernetes.workloads import Resources, end_condition, parse_timestamp
 from camac_dra.utils.errors import ConfigurationError, PlantError
 
 MANIFEST = "cluster/kubernetes-jobs.yaml"

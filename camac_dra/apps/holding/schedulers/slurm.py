@@ -17,8 +17,8 @@ from contextlib import suppress
 from camac_dra.apps.holding.schedulers.scheduler import CPUS, GPUS, RELEASABLE, Job, Listing
 from camac_dra.apps.holding.schedulers.squeue import collect_jobs, parse_rows, row_format
 from camac_dra.tables.io.sacct import count_gpus
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError, PlantError
+from camac_dra.utils.logger import warn_once
 from camac_dra.utils.urls import redact
 
 logger = logging.getLogger(__name__)

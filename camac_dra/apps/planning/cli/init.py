@@ -5,7 +5,7 @@ import sys
 from typing import Any
 
 from camac_dra.cli.options import DEMAND_TABLE, PRICES, WORKLOAD
-from camac_dra.utils.command_line import Command, check_no_settings, output_option
+from camac_dra.config.command_line import Command, check_no_settings, output_option
 
 OPTIONS = {
     **DEMAND_TABLE,

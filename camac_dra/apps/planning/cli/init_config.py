@@ -22,6 +22,10 @@ from camac_dra.apps.planning.cli.prices import (
     reading_options,
 )
 from camac_dra.apps.planning.configuration import CORRECTIONS, Costs, Derived, NewFiles, Schedule
+from camac_dra.apps.planning.demand.prices import Prices, align_prices
+from camac_dra.apps.planning.demand.reading import read_demand
+from camac_dra.apps.planning.demand.series import Demand
+from camac_dra.apps.planning.demand.time_zones import demand_zone, in_zone, with_offsets
 from camac_dra.apps.planning.inputs import (
     EXAMPLE_ZONES,
     Source,
@@ -35,15 +39,13 @@ from camac_dra.apps.planning.inputs import (
     restrict_to_quotas,
 )
 from camac_dra.apps.planning.price_summary import describe_prices
-from camac_dra.tables import Demand, read_demand
+from camac_dra.config.command_line import module_command
+from camac_dra.config.schema.model import FORECAST_LEARNING_RATE
 from camac_dra.tables.inference.steps import format_step
-from camac_dra.tables.prices.alignment import Prices, align_prices
 from camac_dra.tables.prices.series import spread_of
 from camac_dra.tables.prices.tariffs import WEEK
-from camac_dra.tables.prices.time_zones import demand_zone, iana_name, in_zone, with_offsets
-from camac_dra.utils.command_line import module_command
+from camac_dra.tables.prices.time_zones import iana_name
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema.model import FORECAST_LEARNING_RATE
 
 _MAX_EPISODE = 700  # steps, unless the deadlines need longer episodes
 _MIN_DEADLINES = 4  # minimum episode length over the longest deadline, so truncation affects little work

@@ -7,8 +7,8 @@ from typing import Any
 
 from camac_dra.cli.options import DEMAND_TABLE, JSON_OUTPUT, PRICES, WAIT_COST_OPTION, WORKLOAD
 from camac_dra.cli.output import current_command
-from camac_dra.utils.applications import load_entry_point
-from camac_dra.utils.command_line import Command, check_no_settings, option, output_option
+from camac_dra.config.command_line import Command, check_no_settings, option, output_option
+from camac_dra.utils.entry_points import load_entry_point
 from camac_dra.utils.errors import ConfigurationError, TraceError
 
 OPTIONS = {

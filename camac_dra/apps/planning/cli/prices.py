@@ -10,6 +10,10 @@ from zoneinfo import ZoneInfo
 
 from pydantic import TypeAdapter, ValidationError
 
+from camac_dra.apps.planning.demand.prices import Prices
+from camac_dra.apps.planning.demand.reading import guess_demand
+from camac_dra.apps.planning.demand.series import Demand
+from camac_dra.apps.planning.demand.time_zones import demand_zone
 from camac_dra.apps.planning.inputs import (
     EXAMPLE_ZONES,
     Source,
@@ -17,16 +21,13 @@ from camac_dra.apps.planning.inputs import (
     resolve_example,
     restrict_to_quotas,
 )
-from camac_dra.tables import Demand
+from camac_dra.config.schema.traces import ALWAYS, DAY_AHEAD, PriceTableConfig, PublicationSchedule
 from camac_dra.tables.cells.zones import zones_in
-from camac_dra.tables.prices.alignment import Prices
 from camac_dra.tables.prices.options import PriceOptions
 from camac_dra.tables.prices.reading import read_prices
 from camac_dra.tables.prices.series import PriceTable, join_tables
-from camac_dra.tables.prices.time_zones import demand_zone, iana_name, named_zone, price_zone
-from camac_dra.tables.reading import guess_demand
+from camac_dra.tables.prices.time_zones import iana_name, named_zone, price_zone
 from camac_dra.utils.errors import ConfigurationError, TraceError, refuse_doubts
-from camac_dra.utils.schema.traces import ALWAYS, DAY_AHEAD, PriceTableConfig, PublicationSchedule
 
 _READING = tuple(PriceTableConfig.model_fields)  # each has the option --price_NAME
 _OPTIONS = tuple(f"price_{name}" for name in (*_READING, "published"))

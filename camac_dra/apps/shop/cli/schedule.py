@@ -11,7 +11,7 @@ from camac_dra.cli.options import TRUST
 from camac_dra.cli.order_flags import ORDER_FLAGS, order_flags
 from camac_dra.cli.output import print_sentences
 from camac_dra.cli.session import local_path
-from camac_dra.utils.command_line import Command, check_no_settings, option, output_option, path_option
+from camac_dra.config.command_line import Command, check_no_settings, option, output_option, path_option
 
 if TYPE_CHECKING:
     from camac_dra.utils.shop import Schedule

@@ -11,8 +11,8 @@ from camac_dra.utils.errors import CapabilityError, ConfigurationError
 
 if TYPE_CHECKING:
     from camac_dra.apps.shop.running_shop import ShopRequest
+    from camac_dra.config.schema import Config
     from camac_dra.deployment.runtime.deploy import Request
-    from camac_dra.utils.schema import Config
 
 _NO_AGREEMENT = "the highest bid wins, and there are no requests to agree on"
 _REFUSED = {  # why each does not apply; a section stands for its settings

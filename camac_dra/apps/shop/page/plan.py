@@ -11,8 +11,8 @@ import numpy as np
 
 from camac_dra.apps.shop.page.plan_axis import DateAxis, NumberAxis
 from camac_dra.apps.shop.page.workload import workload
-from camac_dra.utils.reporting.page.labels import distinct_labels, order_colour, printable, text_width
-from camac_dra.utils.reporting.page.rendering import template_environment
+from camac_dra.reporting.page.labels import distinct_labels, order_colour, printable, text_width
+from camac_dra.reporting.page.rendering import template_environment
 from camac_dra.utils.shop import NO_FAMILY, Schedule, Shop
 
 _PAGE_WIDTH = 800  # of a time axis that fits on a laptop's screen, and on paper

@@ -10,8 +10,8 @@ from datetime import date, datetime, timedelta
 
 import numpy as np
 
+from camac_dra.reporting.page.labels import text_width
 from camac_dra.utils.errors import TraceError
-from camac_dra.utils.reporting.page.labels import text_width
 from camac_dra.utils.timeline import DAY, Timeline, clock_times, instants, rounded_times
 
 _UNITS = {1.0: "s", 60.0: "min", 3600.0: "h", 86_400.0: "d"}  # by their length in seconds

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from camac_dra.utils.reporting.page.labels import printable
+from camac_dra.reporting.page.labels import printable
 from camac_dra.utils.shop import Schedule
 
 _HOUR = 3_600  # seconds

@@ -11,6 +11,8 @@ from camac_dra.apps.shop.running_shop.odd_rows import PartialState
 from camac_dra.apps.shop.running_shop.plant import RunningShop, open_shop
 from camac_dra.apps.shop.running_shop.report import ShopDeployed
 from camac_dra.apps.shop.running_shop.state import NAME, read_state
+from camac_dra.config.config_loader import build_config
+from camac_dra.config.schema import Config
 from camac_dra.deployment.runtime.chaos import ChaosSpec
 from camac_dra.deployment.runtime.deploy import Request, Session, load_agents
 from camac_dra.deployment.runtime.loop import Options
@@ -24,7 +26,6 @@ from camac_dra.models.acting import JointPolicy
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.tables.order_table.option_rules import invalid_options
 from camac_dra.tables.order_table.options import ReadOptions
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import (
     CapabilityError,
     ConfigurationError,
@@ -33,8 +34,7 @@ from camac_dra.utils.errors import (
     check_one_of,
     refuse_doubts,
 )
-from camac_dra.utils.file_handler import StrPath
-from camac_dra.utils.schema import Config
+from camac_dra.utils.files import StrPath
 
 SHIPPED = "builtin:order_book"
 INTERVAL = 5.0  # seconds between decisions, by default

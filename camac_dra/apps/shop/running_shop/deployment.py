@@ -24,6 +24,7 @@ from camac_dra.apps.shop.running_shop.plant import RunningShop
 from camac_dra.apps.shop.running_shop.report import ShopSummary
 from camac_dra.apps.shop.running_shop.state import Operation, ShopState, name_of, read_state
 from camac_dra.apps.shop.running_shop.watch import Watch, describe
+from camac_dra.config.schema import Config
 from camac_dra.coordination.agreement import CommunicationCost
 from camac_dra.deployment.runtime.decision import AGENTS, BASELINE, fallback_reason
 from camac_dra.deployment.runtime.host import BatchPolicy
@@ -33,10 +34,9 @@ from camac_dra.deployment.runtime.ray_metrics import RuntimeMetrics
 from camac_dra.deployment.runtime.reporter import OPEN_ORDERS
 from camac_dra.deployment.runtime.runtime_telemetry import RuntimeTelemetry
 from camac_dra.environment.scenarios.job_shop.order_book.priorities import Rule
+from camac_dra.reporting.reports import escape_csv_cell
 from camac_dra.tables.order_table.options import ReadOptions
 from camac_dra.utils.errors import CamacError, PlantError, TraceError
-from camac_dra.utils.reporting.reports import escape_csv_cell
-from camac_dra.utils.schema import Config
 
 UNOPPOSED = "unopposed"
 _NUMBER = re.compile(r"-?[\d.]+")

@@ -15,12 +15,12 @@ from camac_dra.apps.shop.running_shop.state import (
     read_rows,
     split_state,
 )
+from camac_dra.config.schema.base import shown
 from camac_dra.tables.order_table.frames import RowsError
 from camac_dra.tables.order_table.headings import match_columns, role_of
 from camac_dra.tables.order_table.options import ReadOptions
 from camac_dra.tables.order_table.state import NOT_RUNNING
 from camac_dra.utils.errors import TraceError
-from camac_dra.utils.schema.base import shown
 
 _MAX_TRIALS = 48  # readings in a search; one odd order among a thousand takes 20
 _OF_A_STOP = ("instance", "machine", "unavailable_until")

@@ -2,9 +2,9 @@
 
 from typing import Any, Protocol
 
-from camac_dra.deployment.plants.http_client import HttpClient
-from camac_dra.deployment.plants.web import request_json
-from camac_dra.utils.config.config_loader import import_callable
+from camac_dra.apps.plants.http_client import HttpClient
+from camac_dra.apps.plants.web import request_json
+from camac_dra.config.config_loader import import_callable
 from camac_dra.utils.customisation import signature_of
 from camac_dra.utils.errors import ConfigurationError, PlantError
 

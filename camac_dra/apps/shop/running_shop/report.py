@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from camac_dra.deployment.runtime.report import Deployed, Findings
 from camac_dra.deployment.runtime.reporter import OPEN_ORDERS
 from camac_dra.deployment.runtime.runtime_telemetry import RuntimeSummary, runtime_lines
-from camac_dra.utils.reporting.page import Curves, Line, PageSection
+from camac_dra.reporting.page import Curves, Line, PageSection
 
 
 @dataclass(frozen=True)

@@ -17,13 +17,13 @@ from typing import Any, NamedTuple
 import numpy as np
 import pandas as pd
 
+from camac_dra.config.schema.base import shown
 from camac_dra.tables.order_table.dates import is_iso_date
 from camac_dra.tables.order_table.frames import RowsError
 from camac_dra.tables.order_table.headings import MOMENTS, match_columns, role_of
 from camac_dra.tables.order_table.options import DATE_OPTIONS, ReadOptions
 from camac_dra.tables.orders import read_order_frame
 from camac_dra.utils.errors import TraceError
-from camac_dra.utils.schema.base import shown
 from camac_dra.utils.shop import Shop
 
 NAME = "the shop's state"

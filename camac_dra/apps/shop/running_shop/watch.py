@@ -14,7 +14,7 @@ import numpy as np
 from camac_dra.apps.shop.running_shop.dispatcher import endless_wait, restricted
 from camac_dra.apps.shop.running_shop.odd_rows import PartialState
 from camac_dra.apps.shop.running_shop.state import Operation, ShopState
-from camac_dra.utils.schema.base import shown
+from camac_dra.config.schema.base import shown
 
 _ALLOWANCE = 1.5  # times the time first reported, until an operation or a stop is late
 _MAX_TIME_LEFT = 100.0  # times the longest operation that has waited; more is taken for a placeholder

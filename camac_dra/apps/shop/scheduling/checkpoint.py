@@ -6,6 +6,7 @@ import numpy as np
 import torch
 
 from camac_dra.apps.shop.scheduling.passes import Agents
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.dynamics_api import dynamics_class
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.boards import board_model_of
@@ -14,8 +15,7 @@ from camac_dra.models.deciding import decide_together
 from camac_dra.models.distributions import ScoreHead
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.utils.errors import CapabilityError, CheckpointError
-from camac_dra.utils.file_handler import StrPath
-from camac_dra.utils.schema.environment import EnvironmentConfig
+from camac_dra.utils.files import StrPath
 
 # These decide what the agents observe, and how the shop runs.
 _REFUSED = (

@@ -11,11 +11,11 @@ import pandas as pd
 
 from camac_dra.apps.shop.page.plan import plan_page, time_axis
 from camac_dra.apps.shop.scheduling.search import cost
+from camac_dra.reporting.page.labels import printable
+from camac_dra.reporting.reports import escape_csv_cell
 from camac_dra.training.evaluation.allocation.schedules import check_schedule_path
 from camac_dra.utils.errors import counted
-from camac_dra.utils.file_handler import StrPath, atomic_write_files
-from camac_dra.utils.reporting.page.labels import printable
-from camac_dra.utils.reporting.reports import escape_csv_cell
+from camac_dra.utils.files import StrPath, atomic_write_files
 from camac_dra.utils.shop import Schedule
 from camac_dra.utils.timeline import rounded_times
 

@@ -26,7 +26,7 @@ from camac_dra.environment.scenarios.job_shop.order_file import (
 from camac_dra.tables.order_table.options import ReadOptions
 from camac_dra.tables.orders import Orders, read_order_frame, read_orders
 from camac_dra.utils.errors import ConfigurationError, check_instance, check_one_of, format_some_names
-from camac_dra.utils.file_handler import StrPath
+from camac_dra.utils.files import StrPath
 from camac_dra.utils.shop import Schedule, Shop
 from camac_dra.utils.time_limit import in_thread
 

@@ -12,8 +12,8 @@ from camac_dra.coordination.bus.outbox import encode
 from camac_dra.coordination.message_bus import Envelope, MessageBus
 from camac_dra.deployment.runtime.user_agents.batches import BatchExchange, Message
 from camac_dra.deployment.runtime.user_agents.states import StateExchange
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import BusArgumentError, UnknownAgentError, check_one_of, check_rows, check_text
+from camac_dra.utils.logger import warn_once
 
 
 def _refused(name: str, reason: str) -> Callable[..., NoReturn]:

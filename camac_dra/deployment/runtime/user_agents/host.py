@@ -24,7 +24,7 @@ from camac_dra.deployment.runtime.user_agents.loading import agent_type
 from camac_dra.deployment.runtime.user_agents.output import OutputRecorder, log_levels
 from camac_dra.deployment.runtime.user_agents.receipts import BriefedInputs, UserAnswer
 from camac_dra.deployment.runtime.user_agents.states import StateExchange
-from camac_dra.environment.foreign.seeding import seeded_process, shared_generators
+from camac_dra.environment.third_party.seeding import seeded_process, shared_generators
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.deciding import Heard
 from camac_dra.utils.customisation import accepts

@@ -5,11 +5,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from camac_dra.config.config_loader import import_callable, import_path
+from camac_dra.config.schema.base import DOTTED, shown
 from camac_dra.coordination.agent import Agent
-from camac_dra.utils.config.config_loader import import_callable, import_path
 from camac_dra.utils.customisation import accepts, signature_of, warn_if_nothing_is_overridden
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema.base import DOTTED, shown
 
 
 def load_agent_class(agent: str | Callable[..., Agent], *, has_model: bool) -> Callable[..., Agent]:

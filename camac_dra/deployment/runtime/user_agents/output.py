@@ -8,8 +8,7 @@ from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from dataclasses import dataclass, field
 from typing import Any
 
-from camac_dra.utils.config.validation import warn_once
-from camac_dra.utils.logger import LogCollector
+from camac_dra.utils.logger import LogCollector, warn_once
 
 
 @dataclass(frozen=True)

@@ -10,8 +10,8 @@ from camac_dra.coordination.agent import STATE, TOPIC
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.deployment.runtime.user_agents.batches import mailbox_of
 from camac_dra.deployment.runtime.user_agents.receipts import Briefing
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import MessageError
+from camac_dra.utils.logger import warn_once
 
 State = dict[str, Any]
 

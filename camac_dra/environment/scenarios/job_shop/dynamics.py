@@ -11,6 +11,8 @@ from typing import Any, ClassVar
 
 import numpy as np
 
+from camac_dra.config.schema.base import Section
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Outcome, World
 from camac_dra.environment.dynamics_api import Records
@@ -25,8 +27,6 @@ from camac_dra.environment.scenarios.job_shop.own_route import NUM_ROUTE_COLUMNS
 from camac_dra.environment.scenarios.job_shop.scenario import BiddingShop, BidList
 from camac_dra.environment.scenarios.shop_floor import entries
 from camac_dra.environment.state import EnvironmentState
-from camac_dra.utils.schema.base import Section
-from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.shop import Schedule, Shop
 
 

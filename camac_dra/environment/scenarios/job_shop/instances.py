@@ -8,11 +8,11 @@ from typing import Annotated, ClassVar, Literal
 import numpy as np
 from pydantic import Field
 
+from camac_dra.config.schema.base import Count, CountOrZero
 from camac_dra.environment.scenarios.dispatching import MAX_DURATION
 from camac_dra.environment.scenarios.job_shop.shop_settings import ShopSettings
 from camac_dra.environment.scenarios.job_shop.tabu_search import DEFAULT_MOVES
 from camac_dra.tables.shop_limits import MAX_OPERATIONS
-from camac_dra.utils.schema.base import Count, CountOrZero
 from camac_dra.utils.shop import Shop
 
 _SLOWDOWNS = (1.5, 5.0)  # the range of the factor on a bottleneck's times

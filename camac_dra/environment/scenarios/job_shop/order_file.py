@@ -10,16 +10,16 @@ from typing import Annotated, Any, ClassVar, Literal, Self
 import numpy as np
 from pydantic import BeforeValidator, Field
 
+from camac_dra.config.schema.base import BUILTIN, Place, Section, Text
+from camac_dra.config.schema.environment import EnvironmentConfig
+from camac_dra.config.schema.scenarios import CURRENT_READING, READING
+from camac_dra.config.validation import checked
 from camac_dra.tables.order_table.headings import columns_flag
 from camac_dra.tables.order_table.option_rules import invalid_options
 from camac_dra.tables.order_table.options import DATE_OPTIONS, ReadOptions
 from camac_dra.tables.orders import Orders, read_orders, select_shops
 from camac_dra.utils import shell
-from camac_dra.utils.config.validation import checked
 from camac_dra.utils.errors import TraceError, counted, escape_unprintable
-from camac_dra.utils.schema.base import BUILTIN, Place, Section, Text
-from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.schema.scenarios import CURRENT_READING, READING
 from camac_dra.utils.shop import Shop, tardiness
 
 READING_OPTIONS = ("columns", "sheet", "time_unit", *DATE_OPTIONS)

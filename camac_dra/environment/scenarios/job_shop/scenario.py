@@ -9,6 +9,8 @@ from typing import NamedTuple
 
 import numpy as np
 
+from camac_dra.config.schema.constraints import ConstraintsConfig
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, World
 from camac_dra.environment.scenarios.job_shop import events
@@ -16,8 +18,6 @@ from camac_dra.environment.scenarios.job_shop.instances import batches_of
 from camac_dra.environment.score_metric import GAP, ScoreMetric
 from camac_dra.utils.customisation import is_customised
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema.constraints import ConstraintsConfig
-from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.shop import Schedule, Shop, gap
 
 _ROUNDING = 1e-9  # relative to the clock

@@ -18,11 +18,11 @@ from typing import ClassVar
 import numpy as np
 from scipy import sparse
 
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.allocation import get_mechanism
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.linear_programme import Solver
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.utils.schema.environment import EnvironmentConfig
 
 STAY = 0.994
 """Probability that a session stays another 5 minutes, estimated from Caltech's data of summer 2019."""

@@ -6,14 +6,14 @@ from typing import Any
 
 import numpy as np
 
+from camac_dra.config.config_loader import build_config, is_within
+from camac_dra.config.schema import Config
+from camac_dra.config.schema.base import BUILTIN
+from camac_dra.config.schema.traces import SessionsEvaluation, slots_per_day
 from camac_dra.environment.scenarios.smart_grid.prices import SECTION
 from camac_dra.environment.scenarios.smart_grid.session_table import SessionTable, read_whole_stays
-from camac_dra.utils.config.config_loader import build_config, is_within
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.base import BUILTIN
-from camac_dra.utils.schema.traces import SessionsEvaluation, slots_per_day
+from camac_dra.utils.logger import warn_once
 
 _TEST = f"{SECTION}.evaluation"
 _SITE_LIMIT = "environment.resource_limits"

@@ -9,6 +9,7 @@ from datetime import UTC, tzinfo
 import numpy as np
 import pandas as pd
 
+from camac_dra.config.schema.traces import PriceTableConfig, SessionsConfig
 from camac_dra.tables.cells.timestamps import seconds_of
 from camac_dra.tables.prices.alignment import prices_at
 from camac_dra.tables.prices.options import PriceOptions
@@ -17,9 +18,8 @@ from camac_dra.tables.prices.series import PriceTable
 from camac_dra.tables.prices.time_zones import zone_of_timestamps
 from camac_dra.tables.strict_csv import resolve_path
 from camac_dra.tables.trace_cache import read_cached
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError, TraceError, refuse_doubts
-from camac_dra.utils.schema.traces import PriceTableConfig, SessionsConfig
+from camac_dra.utils.logger import warn_once
 
 SECTION = "environment.dynamics.sessions"
 _FORECAST = r"(?i)forecast[ _-]?(\d+)[ _]?min"

@@ -13,6 +13,9 @@ from zoneinfo import ZoneInfo
 import numpy as np
 import pandas as pd
 
+from camac_dra.config.schema.base import BUILTIN
+from camac_dra.config.schema.environment import EnvironmentConfig
+from camac_dra.config.schema.traces import SessionsConfig, slots_per_day
 from camac_dra.environment.scenarios.smart_grid.prices import SECTION, zone_of_prices
 from camac_dra.tables.cells.timestamps import DAY
 from camac_dra.tables.event_times import EventTimes
@@ -20,9 +23,6 @@ from camac_dra.tables.prices.time_zones import dates_of, named_zone, unix_times,
 from camac_dra.tables.strict_csv import Trace
 from camac_dra.tables.trace_cache import read_cached
 from camac_dra.utils.errors import TraceError, did_you_mean, format_some_names
-from camac_dra.utils.schema.base import BUILTIN
-from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.schema.traces import SessionsConfig, slots_per_day
 
 _MAX_DAYS = 2  # of an episode whose length the data set
 _NOTABLE_SHARE = 0.001  # of the demand

@@ -13,6 +13,9 @@ from typing import Any
 
 import numpy as np
 
+from camac_dra.config.schema.base import BUILTIN
+from camac_dra.config.schema.environment import EnvironmentConfig
+from camac_dra.config.schema.traces import SessionsConfig
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Offer, World
 from camac_dra.environment.dynamics.queues import Draw, Queues
@@ -29,11 +32,8 @@ from camac_dra.tables.event_times import EventTimes
 from camac_dra.tables.prices.time_zones import wall_clock
 from camac_dra.tables.strict_csv import Trace
 from camac_dra.tables.trace_cache import read_cached
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema.base import BUILTIN
-from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.schema.traces import SessionsConfig
+from camac_dra.utils.logger import warn_once
 
 _UNIT_HOURS = 4.0  # scales features in hours to order one
 _MAX_UNPROFITABLE_SHARE = 0.2  # of the occupied slots; more suggests prices in another unit

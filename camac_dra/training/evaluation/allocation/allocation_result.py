@@ -10,10 +10,12 @@ from typing import Any, ClassVar
 
 import numpy as np
 
+from camac_dra.config.schema import Config, EnvironmentConfig
 from camac_dra.environment.dynamics.queue_heuristics import PATIENCE_HEURISTICS
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.environment.score_metric import EFFICIENCY, ScoreMetric
 from camac_dra.models.acting import JointPolicy, action_mode_notes
+from camac_dra.reporting.page import Finding, Page, PageSection, PageTable, make_dot_entry
 from camac_dra.training.evaluation.allocation.savings import AGENTS, Savings
 from camac_dra.training.evaluation.cut_off import CUT_OFF, MIN_CUT_OFF
 from camac_dra.training.evaluation.episodes import Reference, Row, best_simple_rule
@@ -29,8 +31,6 @@ from camac_dra.training.evaluation.verdict import (
     deploy_advice,
     ranking_heading,
 )
-from camac_dra.utils.reporting.page import Finding, Page, PageSection, PageTable, make_dot_entry
-from camac_dra.utils.schema import Config, EnvironmentConfig
 
 _MIN_WAIT = 0.05  # in steps; shorter waits are negligible
 _MIN_SUCCESS_RATE = 0.9  # a lower success rate indicates scarce capacity

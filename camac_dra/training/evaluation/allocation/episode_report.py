@@ -8,6 +8,7 @@ from dataclasses import dataclass
 import numpy as np
 import pandas as pd
 
+from camac_dra.config.schema import Config, EnvironmentConfig
 from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.environment.dynamics.queues import Queues
 from camac_dra.environment.heuristic import RequestPolicy
@@ -15,8 +16,7 @@ from camac_dra.environment.settings import environment_section
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.models.heuristics import make_heuristic
-from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.utils.reporting.page import (
+from camac_dra.reporting.page import (
     MAX_REPORT_RESOURCES,
     Curves,
     Line,
@@ -24,8 +24,8 @@ from camac_dra.utils.reporting.page import (
     format_compact,
     make_agent_table,
 )
-from camac_dra.utils.reporting.reports import escape_csv_cell
-from camac_dra.utils.schema import Config, EnvironmentConfig
+from camac_dra.reporting.reports import escape_csv_cell
+from camac_dra.training.evaluation.episodes import evaluate
 
 MAX_CELLS = 5_000_000  # largest episode (steps * agents * resources) that is plotted
 MAX_CSV_ROWS = 200_000  # largest episode, in cells, that is also written as CSV

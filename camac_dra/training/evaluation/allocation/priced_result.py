@@ -5,7 +5,10 @@ from typing import Any
 
 from rich.table import Table
 
+from camac_dra.config.schema import Config
 from camac_dra.environment.heuristic import RequestPolicy
+from camac_dra.reporting.page import Finding, Page
+from camac_dra.reporting.progress import make_result_table
 from camac_dra.training.evaluation.allocation.allocation_result import (
     Comparison,
     describe_optimum,
@@ -24,9 +27,6 @@ from camac_dra.training.evaluation.allocation.savings_text import (
 )
 from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE
 from camac_dra.training.evaluation.verdict import Verdict, deploy_advice
-from camac_dra.utils.reporting.page import Finding, Page
-from camac_dra.utils.reporting.progress import make_result_table
-from camac_dra.utils.schema import Config
 
 _NOTABLE_BACKLOG = 0.05  # share of all work
 

@@ -10,7 +10,10 @@ from datetime import datetime
 import numpy as np
 import pandas as pd
 
+from camac_dra.config.schema import EnvironmentConfig
 from camac_dra.models.heuristics.trace_planner import TracePlanner
+from camac_dra.reporting.page import Curves, Line, PageSection, PageTable, format_compact, make_dot_entry
+from camac_dra.reporting.reports import escape_csv_cell
 from camac_dra.training.evaluation.allocation.savings import LEARNING, TRAINED, Saving, Savings
 from camac_dra.training.evaluation.allocation.savings_text import (
     cells,
@@ -25,16 +28,6 @@ from camac_dra.training.evaluation.allocation.savings_text import (
     price_name,
 )
 from camac_dra.training.evaluation.verdict import UNTRAINED, UNTRAINED_HEADLINE, Verdict, ranking_heading
-from camac_dra.utils.reporting.page import (
-    Curves,
-    Line,
-    PageSection,
-    PageTable,
-    format_compact,
-    make_dot_entry,
-)
-from camac_dra.utils.reporting.reports import escape_csv_cell
-from camac_dra.utils.schema import EnvironmentConfig
 
 _DESCRIPTIONS = {UNTRAINED: "keep the starting weights", TRAINED: "keep the checkpoint's weights"}
 _DAYS_SHOWN = 4

@@ -7,8 +7,12 @@ from typing import Any, ClassVar
 
 from rich.table import Table
 
+from camac_dra.config.schema import Config
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.environment.score_metric import GAP
+from camac_dra.reporting.page import Finding, Page, PageSection, PageTable, make_dot_entry
+from camac_dra.reporting.page.gantt import Gantt
+from camac_dra.reporting.progress import make_result_table
 from camac_dra.training.evaluation.allocation.allocation_result import (
     Comparison,
     describe_ranking,
@@ -21,10 +25,6 @@ from camac_dra.training.evaluation.episodes import Row
 from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE
 from camac_dra.training.evaluation.verdict import NEGLIGIBLE_SHARE, NO_MESSAGES, Verdict, verdict_texts
 from camac_dra.utils.errors import counted
-from camac_dra.utils.reporting.page import Finding, Page, PageSection, PageTable, make_dot_entry
-from camac_dra.utils.reporting.page.gantt import Gantt
-from camac_dra.utils.reporting.progress import make_result_table
-from camac_dra.utils.schema import Config
 from camac_dra.utils.shop import Schedule
 
 _REFERENCES = {  # a column's heading and a phrase, by ``gap_reference``

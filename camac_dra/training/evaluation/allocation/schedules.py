@@ -6,10 +6,10 @@ import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 
+from camac_dra.reporting.page.gantt import Gantt
+from camac_dra.reporting.reports import escape_csv_cell
 from camac_dra.utils.errors import ConfigurationError, OutputError
-from camac_dra.utils.file_handler import StrPath, atomic_write_bytes, output_errors, writable_directory
-from camac_dra.utils.reporting.page.gantt import Gantt
-from camac_dra.utils.reporting.reports import escape_csv_cell
+from camac_dra.utils.files import StrPath, atomic_write_bytes, output_errors, writable_directory
 from camac_dra.utils.shop import Schedule
 
 _COLUMNS = ("policy", "instance", "order", "step", "machine", "start", "end")

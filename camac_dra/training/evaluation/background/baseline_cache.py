@@ -18,14 +18,14 @@ from typing import Any
 import numpy as np
 
 import camac_dra
+from camac_dra.config.code_settings import find_code_settings, iter_strings
+from camac_dra.config.schema import Config
 from camac_dra.environment.dynamics.queues import CostUnit
 from camac_dra.environment.score_metric import ScoreMetric
 from camac_dra.training.evaluation.episodes import EvaluationResult, Reference
 from camac_dra.training.evaluation.ledger import Ledger
-from camac_dra.utils.config.code_settings import find_code_settings, iter_strings
 from camac_dra.utils.errors import OutputError
-from camac_dra.utils.file_handler import atomic_write_bytes
-from camac_dra.utils.schema import Config
+from camac_dra.utils.files import atomic_write_bytes
 from camac_dra.utils.shop import Schedule, Shop
 from camac_dra.utils.timeline import Calendar, Timeline
 from camac_dra.utils.upload.local_files import local_copy

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+from camac_dra.config.schema import Config
 from camac_dra.models.heuristics import heuristics_of, make_heuristic
 from camac_dra.training.evaluation.background.baseline_cache import Result, cache_file, load, store
 from camac_dra.training.evaluation.curve_selection import BUILT_IN_BUDGET
@@ -16,7 +17,6 @@ from camac_dra.training.evaluation.episodes import (
     selection_seed,
 )
 from camac_dra.training.evaluation.workers.spreading import Planned, offload
-from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import check_time_left, time_limit
 
 

@@ -13,6 +13,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any
 
+from camac_dra.config.schema import Config, ModelConfig
 from camac_dra.training.evaluation.background.baseline_cache import Result, problem_digest
 from camac_dra.training.evaluation.background.baseline_jobs import (
     OPTIMUM,
@@ -28,7 +29,6 @@ from camac_dra.utils.child_process import EXIT_SECONDS, ChildProcess
 from camac_dra.utils.errors import CamacError
 from camac_dra.utils.logger import LogCollector, emit_records
 from camac_dra.utils.machine import keep_freed_memory
-from camac_dra.utils.schema import Config, ModelConfig
 from camac_dra.utils.time_limit import check_time_left, time_limit
 
 _log = logging.getLogger(__name__)

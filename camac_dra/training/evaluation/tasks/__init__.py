@@ -2,6 +2,8 @@
 
 from collections.abc import Callable
 
+from camac_dra.config.schema import Config, EnvironmentConfig
+from camac_dra.config.schema.scenarios import built_in_base
 from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.training.evaluation.tasks.allocation import AllocationTask
 from camac_dra.training.evaluation.tasks.competitive import CompetitiveTask
@@ -9,8 +11,6 @@ from camac_dra.training.evaluation.tasks.priced import PricedTask
 from camac_dra.training.evaluation.tasks.scheduling import OrderBookTask, SchedulingTask
 from camac_dra.training.evaluation.tasks.task import Task
 from camac_dra.training.evaluation.tasks.third_party import ThirdPartyTask
-from camac_dra.utils.schema import Config, EnvironmentConfig
-from camac_dra.utils.schema.scenarios import built_in_base
 
 
 def _is_competitive(problem: EnvironmentConfig) -> bool:

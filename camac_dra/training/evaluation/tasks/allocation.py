@@ -8,6 +8,9 @@ from dataclasses import replace
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
 
+from camac_dra.config.code_settings import find_code_settings
+from camac_dra.config.requirements import check_requirements, estimate_evaluation
+from camac_dra.config.schema.algorithms import AUCTION_PPO, bidding_spec
 from camac_dra.coordination.agreement import make_agreement
 from camac_dra.environment.dynamics_api import dynamics_class
 from camac_dra.environment.mailbox import MESSAGES_PER_DECISION
@@ -42,10 +45,7 @@ from camac_dra.training.evaluation.verdict import (
 )
 from camac_dra.training.evaluation.workers.spreading import Planned, dispatch, offload
 from camac_dra.training.starting_weights import has_starting_weights, with_starting_weights
-from camac_dra.utils.config.code_settings import find_code_settings
-from camac_dra.utils.config.requirements import check_requirements, estimate_evaluation
 from camac_dra.utils.errors import CamacError, OutOfTimeError, counted
-from camac_dra.utils.schema.algorithms import AUCTION_PPO, bidding_spec
 from camac_dra.utils.time_limit import check_time_left, duration, time_limit
 
 if TYPE_CHECKING:

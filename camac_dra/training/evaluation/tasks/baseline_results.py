@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
+from camac_dra.config.schema import Config
 from camac_dra.training.evaluation.background.baseline_cache import Result
 from camac_dra.training.evaluation.background.baseline_jobs import (
     OPTIMUM,
@@ -18,7 +19,6 @@ from camac_dra.training.evaluation.progress import begin_stage
 from camac_dra.training.evaluation.tasks.task import Task
 from camac_dra.training.evaluation.workers.spreading import Planned, current_queue
 from camac_dra.utils.errors import OutOfTimeError
-from camac_dra.utils.schema import Config
 
 
 @dataclass(frozen=True)

@@ -6,15 +6,15 @@ The baselines do not depend on the trained policy, so they are cached and can be
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 
+from camac_dra.config.requirements import estimate_evaluation
+from camac_dra.config.schema import Config
 from camac_dra.models.heuristics import HEURISTICS, PRICE_HEURISTICS
 from camac_dra.training.evaluation.background.baseline_cache import uses_own_code
 from camac_dra.training.evaluation.background.baseline_jobs import is_cached
 from camac_dra.training.evaluation.background.baseline_process import BACKGROUND, BaselineProcess
 from camac_dra.training.evaluation.tasks import task_for
-from camac_dra.utils.config.requirements import estimate_evaluation
 from camac_dra.utils.errors import ConfigurationError, did_you_mean
 from camac_dra.utils.machine import available_cores
-from camac_dra.utils.schema import Config
 
 # Below this size of a run (see `_run_cells`), a process takes longer to start than it saves.
 MIN_BACKGROUND_CELLS = 150_000

@@ -5,19 +5,19 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Self
 
+from camac_dra.config.validation import plain
 from camac_dra.environment.score_metric import METRIC_SCORE, with_metric_score
 from camac_dra.training.evaluation.held_out import UNAUDITED, DataAudit
 from camac_dra.training.evaluation.progress import expect_stages
 from camac_dra.training.evaluation.tasks.third_party import ThirdPartyTask
 from camac_dra.training.evaluation.workers.spreading import Planned
-from camac_dra.utils.config.validation import plain
 from camac_dra.utils.errors import ConfigurationError
 
 if TYPE_CHECKING:
+    from camac_dra.config.schema import Config
     from camac_dra.environment.heuristic import RequestPolicy
     from camac_dra.models.acting import JointPolicy
     from camac_dra.training.evaluation.third_party.competition import Champion, CompetitiveComparison
-    from camac_dra.utils.schema import Config
 
 
 class CompetitiveTask(ThirdPartyTask):

@@ -6,6 +6,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
+from camac_dra.config.schema import EnvironmentConfig
+from camac_dra.config.schema.algorithms import bidding_spec
 from camac_dra.environment.dynamics.queue_heuristics import FixedQuotas, LeastSlack, QuotasLent, WorthFirst
 from camac_dra.environment.score_metric import ScoreMetric
 from camac_dra.models.heuristics import PRICE_HEURISTICS, Heuristic
@@ -14,8 +16,6 @@ from camac_dra.training.evaluation.background.baseline_jobs import BaselineJob
 from camac_dra.training.evaluation.episodes import EvaluationResult
 from camac_dra.training.evaluation.tasks.allocation import AllocationTask
 from camac_dra.training.evaluation.tasks.baseline_results import BaselineResults
-from camac_dra.utils.schema import EnvironmentConfig
-from camac_dra.utils.schema.algorithms import bidding_spec
 
 if TYPE_CHECKING:
     from camac_dra.training.evaluation.allocation.allocation_result import Comparison

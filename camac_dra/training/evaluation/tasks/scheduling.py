@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from camac_dra.config.schema import Config, EnvironmentConfig
+from camac_dra.config.schema.algorithms import AUCTION_PPO
 from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.environment.dynamics_api import fit_to_data
 from camac_dra.environment.observations.board_rows import OWN_ROUTE
@@ -25,8 +27,6 @@ from camac_dra.training.evaluation.tasks.task import BaselineKind
 from camac_dra.training.evaluation.workers.spreading import Planned, can_send, current_queue
 from camac_dra.utils.errors import ConfigurationError, counted
 from camac_dra.utils.machine import available_cores
-from camac_dra.utils.schema import Config, EnvironmentConfig
-from camac_dra.utils.schema.algorithms import AUCTION_PPO
 
 if TYPE_CHECKING:
     from camac_dra.training.evaluation.allocation.allocation_result import Comparison

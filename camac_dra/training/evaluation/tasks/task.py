@@ -19,6 +19,7 @@ from camac_dra.training.evaluation.workers.spreading import Planned
 from camac_dra.utils.errors import ConfigurationError
 
 if TYPE_CHECKING:
+    from camac_dra.config.schema import Config
     from camac_dra.environment.heuristic import Heuristic, RequestPolicy
     from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
     from camac_dra.models.acting import JointPolicy
@@ -26,7 +27,6 @@ if TYPE_CHECKING:
     from camac_dra.training.evaluation.background.baseline_jobs import BaselineJob
     from camac_dra.training.evaluation.result import ComparisonResult
     from camac_dra.training.evaluation.third_party.competition import Champion
-    from camac_dra.utils.schema import Config
 
 BaselineKind = Literal["rule", "search"]
 

@@ -9,32 +9,32 @@ from functools import cached_property, partial
 from itertools import repeat
 from typing import TYPE_CHECKING, Any, ClassVar
 
-from camac_dra.environment.foreign import ForeignFactory, ThirdPartyEnvironment
-from camac_dra.environment.foreign.placements import CHECKS
+from camac_dra.config.schema import Config, EnvironmentConfig
+from camac_dra.config.schema.algorithms import spec_for
+from camac_dra.config.schema.third_party import CHANNEL_SETTINGS, GRAPH_SETTINGS, INFO
 from camac_dra.environment.score_metric import METRIC_SCORE, team_score, with_metric_score
+from camac_dra.environment.third_party import ThirdPartyEnvironment, ThirdPartyFactory
+from camac_dra.environment.third_party.factory import third_party_sizes
+from camac_dra.environment.third_party.placements import CHECKS
 from camac_dra.training.evaluation.cut_off import cut_off_shares
 from camac_dra.training.evaluation.held_out import UNAUDITED, DataAudit, training_config
 from camac_dra.training.evaluation.tasks.task import Task
 from camac_dra.training.evaluation.verdict import PRETRAINED
 from camac_dra.training.evaluation.workers.spreading import Planned, is_spread
 from camac_dra.training.starting_weights import with_starting_weights
-from camac_dra.utils.config.problem_sizes import third_party_sizes
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CamacError, ConfigurationError
-from camac_dra.utils.schema import Config, EnvironmentConfig
-from camac_dra.utils.schema.algorithms import spec_for
-from camac_dra.utils.schema.foreign import CHANNEL_SETTINGS, GRAPH_SETTINGS, INFO
+from camac_dra.utils.logger import warn_once
 
 if TYPE_CHECKING:
     import numpy as np
 
-    from camac_dra.environment.foreign.neighbours import ChannelModel, LinkTable
-    from camac_dra.environment.foreign.training_view import TrainingView
     from camac_dra.environment.heuristic import RequestPolicy
+    from camac_dra.environment.third_party.neighbours import ChannelModel, LinkTable
+    from camac_dra.environment.third_party.training_view import TrainingView
     from camac_dra.models.acting import JointPolicy
     from camac_dra.models.team import PolicyMapping
     from camac_dra.training.evaluation.third_party.competition import Champion
-    from camac_dra.training.evaluation.third_party.third_party_result import ForeignComparison
+    from camac_dra.training.evaluation.third_party.third_party_result import ThirdPartyComparison
 
 
 class ThirdPartyTask(Task):
@@ -48,14 +48,14 @@ class ThirdPartyTask(Task):
 
         The agents of a ``team`` keep its graph.
         """
-        from camac_dra.environment.foreign.pictures import Picture
-        from camac_dra.environment.foreign.training_view import TrainingView
+        from camac_dra.environment.third_party.pictures import Picture
+        from camac_dra.environment.third_party.training_view import TrainingView
         from camac_dra.training.algorithms.learner import learner_class_for
 
         learner = learner_class_for(self.config)
         config = learner.configure(self.config)
         competitive = _is_competitive(config.environment, team)  # first, since it may play episodes
-        env = ForeignFactory.of(config.environment)(num_envs, seed, states=learner.uses_global_state)
+        env = ThirdPartyFactory.of(config.environment)(num_envs, seed, states=learner.uses_global_state)
         with ExitStack() as on_error:
             on_error.callback(env.close)
             neighbours, channel = _graph(config, env, competitive, team)
@@ -128,7 +128,7 @@ class ThirdPartyTask(Task):
         """Return a warning if ``episodes`` were cut off, unless the environment seems endless."""
         from camac_dra.training.evaluation.third_party.own_end import find_cut_off
 
-        factory = ForeignFactory.of(self.config.environment)
+        factory = ThirdPartyFactory.of(self.config.environment)
         cut_off = find_cut_off(factory, len(cut_off_shares(episodes)), len(episodes))
         return cut_off.text(name) if cut_off is not None and cut_off.has_own_end else None
 
@@ -137,7 +137,7 @@ class ThirdPartyTask(Task):
         problem = self.config.environment
         # The other metrics may be timings.
         deciding = {} if problem.score_metric is None else {problem.score_metric: "total"}
-        factory = replace(ForeignFactory.of(problem), metrics=deciding)
+        factory = replace(ThirdPartyFactory.of(problem), metrics=deciding)
         return factory(1, 0, autoreset=False, pool=factory.make_pool(True, placements=CHECKS[number:]))
 
     def random_actions(self, env: Any) -> Iterator[np.ndarray]:
@@ -152,7 +152,7 @@ class ThirdPartyTask(Task):
 
     def takes_indices(self) -> bool:
         """Return whether the factory takes an ``EnvContext``."""
-        return ForeignFactory.of(self.config.environment).takes_indices
+        return ThirdPartyFactory.of(self.config.environment).takes_indices
 
     def prepared_checks(self) -> AbstractContextManager[None]:
         """Look for repeats now, if that takes instances with the indices of training's."""
@@ -209,14 +209,14 @@ class ThirdPartyTask(Task):
 
     def compare(
         self, policy: RequestPolicy, heuristics: Sequence[str], run: str, learning: RequestPolicy | None
-    ) -> ForeignComparison:
+    ) -> ThirdPartyComparison:
         """Compare a policy with random actions, ``environment.baselines`` and its starting weights."""
-        from camac_dra.training.evaluation.third_party.foreign import compare_foreign
+        from camac_dra.training.evaluation.third_party.comparison import compare_third_party
         from camac_dra.training.evaluation.third_party.repeats import episodes_per_instance
 
         training = self.config.training
         trained_with = training_config(policy) or self.config
-        comparison = compare_foreign(
+        comparison = compare_third_party(
             self._trained(policy),
             self._tested,
             training.evaluation_episodes,
@@ -256,10 +256,12 @@ class ThirdPartyTask(Task):
 
     def baselines(self) -> dict[str, Any]:
         """Evaluate random actions and ``environment.baselines``."""
-        from camac_dra.training.evaluation.third_party.foreign import run_foreign_baselines
+        from camac_dra.training.evaluation.third_party.comparison import run_third_party_baselines
 
         training = self.config.training
-        results = run_foreign_baselines(self._tested, training.evaluation_episodes, training.evaluation_seed)
+        results = run_third_party_baselines(
+            self._tested, training.evaluation_episodes, training.evaluation_seed
+        )
         rows = [
             {"name": row.name, "measures": with_metric_score(row.means(), self.config.environment)}
             for row in results
@@ -287,7 +289,7 @@ class ThirdPartyTask(Task):
         """Plan the mean metrics of a policy, with a ``score`` unless that is its return."""
         from camac_dra.training.evaluation.third_party.rows import PolicyRow
 
-        factory = ForeignFactory.of(self.config.environment)
+        factory = ThirdPartyFactory.of(self.config.environment)
         episodes = PolicyRow(factory, num_episodes, seed, policy, self._isolates_episodes).plan()
         return lambda: episodes().means()
 
@@ -317,7 +319,7 @@ def _graph(
     config: Config, env: ThirdPartyEnvironment, competitive: bool, team: PolicyMapping | None
 ) -> tuple[LinkTable, ChannelModel] | tuple[None, None]:
     """Return the `communication_graph`, unless the network reads none or observations hold rows already."""
-    from camac_dra.environment.foreign.neighbours import check_can_hear, communication_graph
+    from camac_dra.environment.third_party.neighbours import check_can_hear, communication_graph
 
     problem = config.environment
     space = env.single_observation_space

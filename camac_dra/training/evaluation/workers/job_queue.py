@@ -12,13 +12,13 @@ import cloudpickle
 import ray
 from ray.exceptions import RayError
 
+from camac_dra.cluster.actor_watch import silent_actors
+from camac_dra.cluster.ray_session import in_short
 from camac_dra.training.evaluation.progress import advance_stage, unreported
 from camac_dra.training.evaluation.workers.job_runner import Outcome, end_spare_processes, run_in_worker
 from camac_dra.training.global_generators import preserved_global_generators
-from camac_dra.utils.cluster.actor_watch import silent_actors
-from camac_dra.utils.cluster.ray_session import in_short
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import OutOfTimeError
+from camac_dra.utils.logger import warn_once
 from camac_dra.utils.time_limit import check_time_left, seconds_left, time_limit
 
 POLL_SECONDS = 0.5

@@ -12,11 +12,11 @@ from typing import Any
 import cloudpickle
 import ray
 
-from camac_dra.environment.foreign.instance import preserved_shared_generators
-from camac_dra.environment.foreign.processes import spare_processes
+from camac_dra.cluster.work_time import WORK_CLOCK
+from camac_dra.environment.third_party.instance import preserved_shared_generators
+from camac_dra.environment.third_party.processes import spare_processes
 from camac_dra.training.global_generators import preserved_global_generators
 from camac_dra.training.worker_start import local_failure
-from camac_dra.utils.cluster.work_time import WORK_CLOCK
 from camac_dra.utils.errors import FactoryError, OutOfTimeError, WorkerStartError
 from camac_dra.utils.time_limit import TimeLimit, time_limit
 

@@ -25,10 +25,10 @@ from contextlib import ExitStack
 from functools import cache
 from importlib import import_module
 
-from camac_dra.utils.cluster.ray_session import ray_session
-from camac_dra.utils.config.validation import warn_once
-from camac_dra.utils.reporting.progress import Display
-from camac_dra.utils.schema import Config
+from camac_dra.cluster.ray_session import ray_session
+from camac_dra.config.schema import Config
+from camac_dra.reporting.progress import Display
+from camac_dra.utils.logger import warn_once
 
 type Planned[T] = Callable[[], T]
 """Returns a result, after computing it or waiting for it. Call it once."""

@@ -3,6 +3,7 @@
 import numpy as np
 import pytest
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment import VectorEnvironment
 from camac_dra.environment.scenarios.dispatching import MostWork, ShortestTime
 from camac_dra.environment.scenarios.job_shop import baselines, events
@@ -11,7 +12,6 @@ from camac_dra.environment.scenarios.job_shop.features import FEATURES
 from camac_dra.models.heuristics.rules import RandomRequests
 from camac_dra.training.evaluation.allocation.schedules import gantt_chart, write_schedules
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 from experiments.benchmarks._schedule_checker import checked_makespans, read_rows
 

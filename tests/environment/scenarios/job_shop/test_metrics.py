@@ -3,11 +3,11 @@
 import numpy as np
 import pytest
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment.scenarios.dispatching import ShortestTime
 from camac_dra.environment.scenarios.job_shop.dynamics import JobShop
 from camac_dra.models.heuristics.rules import RandomRequests
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.utils.config.config_loader import build_config
 from tests.environment.scenarios.job_shop.test_dynamics import awkward_orders, problem, started
 
 NAMES = ("utilisation", "waited", "conflict_rate")

@@ -6,6 +6,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment import VectorEnvironment
 from camac_dra.environment.scenarios.job_shop import events
 from camac_dra.environment.scenarios.job_shop.order_book import baselines, dynamics, replanning
@@ -17,7 +18,6 @@ from camac_dra.models.heuristics import heuristics_of
 from camac_dra.models.heuristics.rules import RandomRequests
 from camac_dra.training.evaluation.allocation.schedules import gantt_chart, write_schedules
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.time_limit import seconds_left, time_limit
 from experiments.benchmarks._schedule_checker import checked_metrics
 from tests.environment.scenarios.job_shop.test_dynamics import Silent

@@ -10,6 +10,7 @@ from typing import ClassVar
 
 import numpy as np
 
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.scenarios.job_shop.order_book.annealing import TIE_BREAKERS, Margins
@@ -18,9 +19,8 @@ from camac_dra.environment.scenarios.job_shop.order_book.replanning import Rolli
 from camac_dra.environment.scenarios.job_shop.order_book.settings import Settings
 from camac_dra.environment.scenarios.job_shop.order_book.tuning import TrainingShops, tune_margins, tune_rule
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import TraceError
-from camac_dra.utils.schema.environment import EnvironmentConfig
+from camac_dra.utils.logger import warn_once
 
 _TUNING_SIZE = 800  # operations; unlike the agents, the rules do better after long episodes
 

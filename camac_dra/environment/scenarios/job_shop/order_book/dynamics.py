@@ -11,6 +11,8 @@ from typing import Any, ClassVar
 
 import numpy as np
 
+from camac_dra.config.schema.base import Section
+from camac_dra.config.schema.environment import EnvironmentConfig
 from camac_dra.environment.dynamics import Outcome, World
 from camac_dra.environment.dynamics_api import Records
 from camac_dra.environment.scenarios.dispatching import FULL_GRANT
@@ -23,8 +25,6 @@ from camac_dra.environment.scenarios.job_shop.order_book.survey import Book
 from camac_dra.environment.scenarios.job_shop.scenario import BiddingShop, BidList
 from camac_dra.environment.score_metric import GAP, TARDINESS, ScoreMetric
 from camac_dra.environment.state import EnvironmentState
-from camac_dra.utils.schema.base import Section
-from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.shop import Shop
 
 MAX_TEST_SAMPLES = 20

@@ -6,6 +6,7 @@ from typing import Annotated, Literal
 import numpy as np
 from pydantic import Field
 
+from camac_dra.config.schema.base import CountOrZero
 from camac_dra.environment.scenarios.job_shop.order_book.history import (
     TEST_SHARE,
     sample_orders,
@@ -15,7 +16,6 @@ from camac_dra.environment.scenarios.job_shop.order_book.history import (
 from camac_dra.environment.scenarios.job_shop.order_book.random_shops import random_order_book
 from camac_dra.environment.scenarios.job_shop.shop_settings import ShopSettings
 from camac_dra.utils.errors import ConfigurationError, counted
-from camac_dra.utils.schema.base import CountOrZero
 from camac_dra.utils.shop import Shop
 
 MAX_SIZE = 5_000

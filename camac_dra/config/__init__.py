@@ -1,0 +1,1 @@
+"""Loading and validation of configurations; the settings are declared in `schema`."""

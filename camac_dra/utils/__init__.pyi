@@ -1,0 +1,9 @@
+from camac_dra.config.config_loader import ConfigLoader as ConfigLoader
+from camac_dra.config.config_loader import EnvironmentValidator as EnvironmentValidator
+from camac_dra.reporting.reports import MetricsExporter as MetricsExporter
+from camac_dra.reporting.reports import Visualizer as Visualizer
+from camac_dra.tables.file_handler import DataLoader as DataLoader
+from camac_dra.tables.file_handler import FileHandler as FileHandler
+from camac_dra.utils.errors import CamacError as CamacError
+from camac_dra.utils.errors import ConfigurationError as ConfigurationError
+from camac_dra.utils.logger import Logger as Logger

@@ -1,1 +1,0 @@
-"""Ray startup, cluster connection and node checks."""

@@ -1,1 +1,0 @@
-"""Loading and validation of configurations; the settings are declared in `utils.schema`."""

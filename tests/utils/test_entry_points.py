@@ -1,0 +1,24 @@
+"""Lower layers find the entry points of higher ones by name."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from camac_dra.apps.holding.schedulers import SCHEDULERS
+from camac_dra.deployment.runtime.connection import SCHEDULER_PREFIXES
+from camac_dra.utils.entry_points import ENTRY_POINTS, load_entry_point
+
+
+@pytest.mark.parametrize("name", ENTRY_POINTS)
+def test_entry_point_exists(name: str) -> None:
+    assert load_entry_point(name) is not None
+
+
+def test_the_package_loads_exactly_the_listed_entry_points(root: Path) -> None:
+    source = "".join(path.read_text() for path in (root / "camac_dra").rglob("*.py"))
+    assert set(re.findall(r'load_entry_point\("(\w+)"\)', source)) == set(ENTRY_POINTS)
+
+
+def test_the_core_recognises_every_scheduler() -> None:
+    assert set(SCHEDULER_PREFIXES) == set(SCHEDULERS)
