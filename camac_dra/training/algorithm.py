@@ -180,6 +180,11 @@ class ArrayAlgorithm:
         """The local env runner, or None if there are workers."""
         return self._rollout.env_runner if isinstance(self._rollout, LocalRollout) else None
 
+    @property
+    def processes(self) -> Rollout | None:
+        """The workers, or None if there are none."""
+        return None if isinstance(self._rollout, LocalRollout) else self._rollout
+
     def _actors(self) -> list[Actor]:
         return [copy_to_cpu(policy) for policy in self.learner.policies.values()]
 

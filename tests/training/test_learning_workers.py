@@ -44,12 +44,12 @@ def toy_config(**settings):
 
 
 def on_workers(algorithm, function):
-    actors = algorithm._rollout.actors
+    actors = algorithm.processes.actors
     return ray.get([actor.__ray_call__.remote(function) for actor in actors], timeout=60)
 
 
 def on_worker(algorithm, index, function):
-    return ray.get(algorithm._rollout.actors[index].__ray_call__.remote(function), timeout=60)
+    return ray.get(algorithm.processes.actors[index].__ray_call__.remote(function), timeout=60)
 
 
 def steps_of_iteration(algorithm):
@@ -199,8 +199,8 @@ def test_a_short_replay_does_not_shorten_the_first_updates_timeout():
 
     config = build_config("market", {**SMALL, "training.policies": "per_agent"})
     with running(config, vector_factory(config)) as algorithm:
-        algorithm._rollout.sample(algorithm.counters, algorithm.learner.get_state())
-        assert algorithm._rollout.learn(None) is not None  # as on resuming
+        algorithm.processes.sample(algorithm.counters, algorithm.learner.get_state())
+        assert algorithm.processes.learn(None) is not None  # as on resuming
         on_worker(algorithm, 1, delay_the_result)
         assert algorithm.train() != {}
 

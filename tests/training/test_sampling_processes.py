@@ -27,7 +27,7 @@ def make() -> ArrayAlgorithm:
 
 
 def call_on_runners(algorithm: ArrayAlgorithm, function: Any) -> list[Any]:
-    return ray.get([actor.__ray_call__.remote(function) for actor in algorithm._rollout.actors])
+    return ray.get([actor.__ray_call__.remote(function) for actor in algorithm.processes.actors])
 
 
 def policy_weights(runner: EnvRunner) -> dict[str, torch.Tensor]:
@@ -88,11 +88,11 @@ def check_resume(algorithm: ArrayAlgorithm) -> None:
 def check_stale_fragments_are_discarded(algorithm: ArrayAlgorithm, caplog: pytest.LogCaptureFixture) -> None:
     """Fragments sampled with outdated weights are not used for training."""
     now = algorithm.counters.iterations
-    algorithm._rollout.send_weights(Counters(now + 1))
+    algorithm.processes.send_weights(Counters(now + 1))
     with caplog.at_level(logging.WARNING):
-        assert algorithm._rollout.sample() == []
+        assert algorithm.processes.sample() == []
     assert "fragment from worker 2: weights are 2 updates old, the limit is 1" in caplog.text
-    assert [each.weights_version for each in algorithm._rollout.sample()] == [now + 1] * 2
+    assert [each.weights_version for each in algorithm.processes.sample()] == [now + 1] * 2
     algorithm.set_training_state(algorithm.get_training_state())
     algorithm.train()
 
@@ -107,7 +107,7 @@ def check_killed_actor_is_replaced(algorithm: ArrayAlgorithm) -> None:
 
 def check_lost_fragment_is_skipped(algorithm: ArrayAlgorithm, *, killed: bool) -> None:
     """A fragment on an unreachable node neither arrives nor fails, so training continues without it."""
-    processes = algorithm._rollout
+    processes = algorithm.processes
     never = ray.remote(num_cpus=0)(lambda: time.sleep(600)).remote()
     processes._pending = {never if index == 0 else ref: index for ref, index in processes._pending.items()}
     if killed:
@@ -183,7 +183,7 @@ def check_hung_actor_is_skipped(algorithm: ArrayAlgorithm, monkeypatch: pytest.M
     def fall_asleep(runner: EnvRunner) -> None:
         runner.env.step = lambda actions: time.sleep(600)
 
-    ray.get(algorithm._rollout.actors[1].__ray_call__.remote(fall_asleep))
+    ray.get(algorithm.processes.actors[1].__ray_call__.remote(fall_asleep))
     monkeypatch.setattr(worker_pool, "STOP_TIMEOUT", 0.1)
     for timeout in (1.0, 3600.0):
         monkeypatch.setattr(module, "SAMPLE_TIMEOUT", timeout)
