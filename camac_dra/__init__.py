@@ -8,7 +8,7 @@ from camac_dra.migrations.stored_names import register_stored_names as _register
 
 _IMPORT_TIME = _time.time()  # source files that change later may differ from the loaded code
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 _register_stored_names()
 

@@ -25,7 +25,7 @@ spec:
       spec:
         containers:
           - name: ray-head
-            image: &image REGISTRY/camac-dra:0.5.0
+            image: &image REGISTRY/camac-dra:0.6.0
             resources: {requests: {cpu: "2", memory: 6Gi}, limits: {cpu: "2", memory: 6Gi}}
             # kubectl create secret generic camac-dra-storage --from-literal=AWS_ACCESS_KEY_ID=... --from-literal=...
             envFrom: [{secretRef: {name: camac-dra-storage, optional: true}}]

@@ -37,7 +37,7 @@ spec:
           securityContext: {fsGroup: 100}  # the image's group, which may then write to the claim
           containers:
             - name: ray-head
-              image: &image REGISTRY/camac-dra:0.5.0
+              image: &image REGISTRY/camac-dra:0.6.0
               resources: {requests: {cpu: "2", memory: 6Gi}, limits: {cpu: "2", memory: 6Gi}}
               volumeMounts: [{name: runs, mountPath: /runs}]
           volumes:
