@@ -106,11 +106,13 @@ def doubt_overlap(rows: Rows, grid: Grid, number: np.ndarray, table: Table) -> N
     rows = rows.only((rows.amounts > 0.0).any(axis=1) & (rows.durations != 0.0))
     cells = combined(*(one.codes[rows.index] for one in table.columns))
     first, copies = np.unique(cells, return_index=True, return_counts=True)[1:]
+    stretch = pd.Series(np.cumsum(np.diff(rows.times, prepend=0.0) != 0.0))  # of rows with one time
+    copies[stretch.groupby(cells).nunique() > 2] = 2  # a row in three or more exports
     if grid.form is Form.STEPS:  # an hour that daylight saving repeats counts once
         copies[number.max(axis=(1, 2))[grid.places(rows.times[first]).astype(int)] <= 1] = 1
     if 2 not in copies:
         return
-    original, copy = np.flatnonzero(cells == (copies == 2).argmax())
+    original, copy = np.flatnonzero(cells == (copies == 2).argmax())[:2]
     is_apart = np.ptp(rows.times[original:copy]) > 0.0  # tasks are listed together
     keys = [one.codes[rows.index] for one in table.columns if is_apart and re.search(_JOB_ID, one.name)]
     if grid.form is Form.STEPS and (copies[rows.times[first] == rows.times[copy]] == 2).all():

@@ -522,6 +522,11 @@ def test_overlapping_job_logs_are_refused(overlap: int, omitted: list[str], is_s
     assert work(numbered) == pytest.approx(joined["gpus"] @ joined["runtime_hours"])
 
 
+@pytest.mark.parametrize("make", [timed_jobs, daily])
+def test_rows_in_three_exports_are_refused(make) -> None:
+    assert "joined exports overlap" in doubts_of(pd.concat([make()] * 3))[0]
+
+
 def test_a_job_that_a_later_export_lists_again_is_refused() -> None:
     table = timed_jobs()
     assert "line 302 repeats line 282" in doubts_of(table.loc[[*range(300), 280, 295, *range(300, 600)]])[0]
