@@ -1,6 +1,6 @@
 # The image for KubeRay and for kubernetes-plant.yaml. Run this from the project's folder:
 #
-#   docker build -f cluster/Dockerfile -t REGISTRY/camac-dra:0.6.0 . && docker push REGISTRY/camac-dra:0.5.0
+#   docker build -f cluster/Dockerfile -t REGISTRY/camac-dra:0.6.0 . && docker push REGISTRY/camac-dra:0.6.0
 #
 # For GPUs, add --build-arg PLATFORM=gpu. If your simulator needs more packages, install them before the last step.
 # The image is untested. It has no git, compiler or cloud SDK.

@@ -33,7 +33,7 @@ import torch
 from camac_dra.rllib.auction_runner import AuctionEnvRunner
 from camac_dra.training import training_loop
 from camac_dra.training.experiment import Experiment
-from camac_dra.config.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config  # as in older commits
 
 def time_calls(owner, name):
     function = getattr(owner, name)

@@ -35,7 +35,7 @@ import json, sys, time
 import torch
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.training_loop import Status
-from camac_dra.config.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config  # as in older commits
 
 def take_turns():
     global started

@@ -205,7 +205,7 @@ def test_comparison_says_that_talking_pays(run, tmp_path, capsys):
     shares = evaluated(run, tmp_path)
     assert shares["trained"] > 0.95 > 0.6 > shares["no_messages"]
     output = " ".join(capsys.readouterr().out.split())
-    assert "Talking pays: the mean difference to the same agents without messages is 2." in output
+    assert "Talking pays: the mean difference from the same agents without messages is 2." in output
     assert "in favour of no_messages" not in output
     assert "against no_messages" not in output
     assert "Talking pays" in (run / "report.html").read_text()
@@ -308,7 +308,7 @@ def test_built_in_problem_shows_the_messages_and_their_effect(tmp_path, capsys):
     assert main([*options.split(), "--environment.topology", "ring", "--environment.num_agents", "4"]) == 0
     output = " ".join(capsys.readouterr().out.split())
     assert " no_messages " in output
-    assert "the mean difference to the same agents without messages is" in output
+    assert "the mean difference from the same agents without messages is" in output
     events = EventAccumulator(str(tmp_path / "run")).Reload()
     assert events.Scalars("training/messages_per_decision")[-1].value == 8
 

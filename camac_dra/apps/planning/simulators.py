@@ -172,7 +172,7 @@ Simulator = PausableWork | WholeJobs
 
 
 def service_level(simulator: Simulator, in_time: float) -> ServiceLevel:
-    """Require ``in_time`` per cent on time, and mean waits at most ``extra_wait`` above today's."""
+    """Require ``in_time`` per cent on time, and each team's wait within ``extra_wait`` of its quota's."""
     return ServiceLevel(in_time / 100.0, simulator.current_outcome.mean_waits[0] + simulator.extra_wait)
 
 

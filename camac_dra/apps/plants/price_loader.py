@@ -1,4 +1,4 @@
-"""Reloads the file or URL given to ``deploy --price``, and decides when its prices are stale."""
+"""Reloads the file or downloads the URL of ``deploy --price``, and decides when its prices are stale."""
 
 import logging
 import math

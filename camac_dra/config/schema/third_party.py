@@ -125,7 +125,7 @@ class ThirdPartyProblem(Section):
     )
     score_metric: str | None = setting(
         None,
-        "Name the metric that decides the best checkpoint, the verdict, and the ranking in benchmarks and "
+        "Name the metric that decides the best checkpoint, the comparison, and the ranking in benchmarks and "
         "searches: one of the scenario's episode metrics or, with a factory, a key of metrics. If null, the "
         "scenario's default or the team's return decides. Training still follows the reward.",
     )

@@ -128,7 +128,7 @@ def _range_durations(starts: np.ndarray, ends: np.ndarray) -> np.ndarray:
 
 
 def _check_rows(table: Table, unread: np.ndarray, form: str, column: Column) -> None:
-    """Doubt the rows (J,) with a price but an ``unread`` time, where the previous price would persist."""
+    """Doubt rows (J,) with a price but an ``unread`` time; skipping them extends the previous price."""
     numbers = [np.isfinite(one.rows()) for one in table.columns if one.kind is Kind.NUMBER]
     table.leave_out(unread & np.any(numbers, axis=0), f"no {form} in", column, most=0.0)
 

@@ -182,7 +182,7 @@ class Verdict:
     def messages_text(self) -> str:
         """Return the sentence on a verdict against `NO_MESSAGES`."""
         finding = _EFFECTS_OF_MESSAGES["undecided" if self.interval is None or self.flaws else self.measured]
-        return f"{finding}: the mean difference to the same agents without messages is {self._evidence()}."
+        return f"{finding}: the mean difference from the same agents without messages is {self._evidence()}."
 
     def _evidence(self) -> str:
         """Return the size of the difference and whom it favours. Its interval has the same direction."""

@@ -1,4 +1,4 @@
-"""The wrapper of a `Host` that runs a user's subclass of `Agent`, one instance per hosted agent.
+"""The wrapper of a `Host` that runs a user's subclass of `Agent`, with the policy's actions in batches.
 
 Axes: n agents of one process.
 """

@@ -3,41 +3,37 @@
 An evaluation first plans all its rows, which queues their expensive jobs, and then asks for the results. The
 main process runs each job that fails in a worker, so errors are those of one process too. A simulator that
 only the main process can build ends the evaluation. Outside a `spreading` block, every job runs in the main
-process, and Ray is not imported.
+process, and Ray is not imported. `evaluation_workers` starts actors for a command that has no others.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from contextvars import ContextVar
+from functools import cache
+from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 import cloudpickle
 
+from camac_dra.cluster.ray_session import ray_session
+from camac_dra.config.schema import Config
 from camac_dra.utils.errors import OutOfTimeError
+from camac_dra.utils.logger import warn_once
 from camac_dra.utils.time_limit import seconds_left, time_limit
 
 if TYPE_CHECKING:
+    from camac_dra.reporting.progress import Display  # loads torch
     from camac_dra.training.evaluation.workers.job_queue import JobQueue
-
-from contextlib import ExitStack
-from functools import cache
-from importlib import import_module
-
-from camac_dra.cluster.ray_session import ray_session
-from camac_dra.config.schema import Config
-from camac_dra.reporting.progress import Display
-from camac_dra.utils.logger import warn_once
 
 type Planned[T] = Callable[[], T]
 """Returns a result, after computing it or waiting for it. Call it once."""
 
 CHEAP_SECONDS = 2.0  # a row that takes less stays in the main process
+MIN_ROW_SECONDS = 5.0  # shorter rows do not repay the start of Ray and the workers
 
 _queue: ContextVar[JobQueue | None] = ContextVar("evaluation_jobs", default=None)
-
-MIN_ROW_SECONDS = 5.0  # shorter rows do not repay the start of Ray and the workers
 START_SECONDS = 120.0  # for the first worker
 
 

@@ -131,7 +131,7 @@ def names_held_units(roles: Roles) -> bool:
 
 
 def are_jobs(roles: Roles, durations: np.ndarray | None, end: Sequence[str]) -> bool:
-    """Return whether rows are jobs or sessions. At regular intervals, only their durations show it."""
+    """Return whether rows are jobs or sessions. Only durations tell regular ones from readings."""
     if durations is None:
         return False
     if not roles.readings or roles.how == "held":
