@@ -1,7 +1,4 @@
-"""Errors, files, signals and the other helpers that every layer uses.
-
-The public names load on first use, since some belong to higher layers.
-"""
+"""Errors, files, signals and the other helpers that every layer uses. Its public names load lazily."""
 
 import lazy_loader
 

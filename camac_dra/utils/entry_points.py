@@ -23,7 +23,7 @@ ENTRY_POINTS = {
     "precompile_holding": "camac_dra.apps.holding.replay:precompile",
     "init": "camac_dra.apps.planning.cli.init:COMMAND",
     "plan": "camac_dra.apps.planning.cli.plan:COMMAND",
-    "precompile_planning": "camac_dra.apps.planning.precompile:precompile",
+    "precompile_planning": "camac_dra.apps.planning.report:precompile",
 }
 
 

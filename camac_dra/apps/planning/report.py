@@ -1,6 +1,7 @@
 """Capacity plans and their output as console text, JSON and a shareable HTML page."""
 
 import re
+import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, fields, replace
 from itertools import chain, count
@@ -345,3 +346,12 @@ def _job_assumptions(case: Case, source: Source) -> Iterator[str]:
         yield "--worth only applies to the results for pausable work."
     if len(case.jobs) > 1:
         yield "Each resource is replayed separately. Jobs that need several resources may wait longer."
+
+
+def precompile() -> None:
+    """Fill Numba's cache by computing a plan for a small job log that exercises every compiled loop."""
+    jobs = [f"2025-01-{1 + n // 2:02d} 08:{n:02d},team{n % 2},{1 + n % 3},{5_000 + n % 7}" for n in range(60)]
+    with tempfile.TemporaryDirectory() as folder:
+        path = Path(folder) / "jobs.csv"
+        path.write_text("\n".join(["submit,team,gpus,run_seconds", *jobs]))
+        make_plan(str(path), patience="4h", worth="team0=2,1")

@@ -7,7 +7,6 @@ from camac_dra.config.schema import Config, EnvironmentConfig
 from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.environment.heuristic import Heuristic, RequestPolicy
 from camac_dra.models.heuristics.market_planner import MarketPlanner
-from camac_dra.models.heuristics.neighbour_rules import NearestLevel, Proportional
 from camac_dra.models.heuristics.planners import CentralMyopic, RecedingHorizon
 from camac_dra.models.heuristics.price_rules import CheapHours, PriceRank
 from camac_dra.models.heuristics.rules import (
@@ -16,6 +15,8 @@ from camac_dra.models.heuristics.rules import (
     FairShare,
     Greedy,
     GreedyAgreed,
+    NearestLevel,
+    Proportional,
     RandomRequests,
     TunedAIMD,
 )

@@ -3,7 +3,7 @@
 from unittest.mock import Mock
 
 from camac_dra.apps.planning import backfilling, learning, queues
-from camac_dra.apps.planning.precompile import precompile
+from camac_dra.apps.planning.report import precompile
 
 
 def test_precompile_calls_every_compiled_loop(monkeypatch):
