@@ -109,11 +109,11 @@ def first_readable[Result](path: Path, read: Callable[[str | None], Result], hin
 
 
 def similar_sheets(path: Path, headings: Sequence[str]) -> list[str]:
-    """Return the sheets of a workbook that have these ``headings``, or none unless there are several."""
-    found, sheets = [], _sheets_of(path)
+    """Return the sheets of a workbook with these ``headings``, and perhaps more, if there are several."""
+    found, sheets, wanted = [], _sheets_of(path), set(map(str.casefold, headings))
     for sheet in sheets[:_MAX_SHEETS] if len(sheets) > 1 else ():
         with suppress(TraceError):
-            if read_cells(path, sheet).names == list(headings):
+            if wanted <= set(map(str.casefold, read_cells(path, sheet).names)):
                 found.append(sheet)
     return found if len(found) > 1 else []
 

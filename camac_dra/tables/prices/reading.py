@@ -68,7 +68,7 @@ def guess_prices(options: PriceOptions, resources: Sequence[str], zone: tzinfo |
 def _read(cells: Cells, options: PriceOptions, resources: Sequence[str], zone: tzinfo | None) -> PriceTable:
     table = _long_table(cells, options)
     if sheets := similar_sheets(Path(options.file), cells.names):
-        table.guesses.append(f"the sheets {abridge(sheets)} have the same columns. Join them, or keep one")
+        table.guesses.append(f"the sheets {abridge(sheets)} have the same columns. Keep one, or join them")
     try:
         prices = _prices_in(table, options, resources, zone)
     except TraceError as error:

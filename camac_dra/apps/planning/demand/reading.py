@@ -132,7 +132,7 @@ def _infer_checked_roles(table: Table, overrides: RoleOverrides) -> Roles:
 def _read(path: str | Path, columns: Columns, choice: StepChoice, sheet: str | None) -> Demand:
     table = _read_long_table(path, replace(columns, sheet=sheet))
     if not columns.sheet and (sheets := similar_sheets(Path(path), table.in_file)):
-        table.doubt(f"the sheets {abridge(sheets)} have the same columns. Join them, or pass --sheet NAME")
+        table.doubt(f"the sheets {abridge(sheets)} have the same columns. Pass --sheet NAME, or join them")
     try:
         return _demand_in(table, columns, choice)
     except TraceError as error:

@@ -25,6 +25,7 @@ from camac_dra.apps.planning.demand.step_length import StepChoice, set_step
 from camac_dra.tables.cells.headings import is_submission, unit_of_time, unit_time
 from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.cells.timestamps import DAY
+from camac_dra.tables.columns import Column, Kind
 from camac_dra.tables.inference.evidence import combined, pairs
 from camac_dra.tables.inference.steps import LASTING, Form, Grid, find_grid, numbered_months
 from camac_dra.tables.table import MAX_DROPPED, Table, count_rows
@@ -39,6 +40,8 @@ _MAX_STRAYS = 5  # overdue rows that may still be exceptions
 _JOB_ID = r"(?i)job[ _.-]?(\w*id|n[or]\b|num|name|code|key|ref)|(\b|_)job$"
 _MIN_STRETCH = 3  # successive rows that each occur twice
 _MIN_SORTED_STRETCH = 20  # if the copies are neighbours, as the tasks of an array are
+_MIN_AT_CUT = 5  # repeated job IDs; jobs with two tasks would be spread over the whole log
+_MAX_CUT_SHARE = 0.25  # of the log's period
 _MIN_STRETCH_SHARE = 0.9  # of the rows that occur twice; by chance, few of them lie in such stretches
 _YEAR = 365 * DAY
 _MAX_YEARS = 2  # of plain times in seconds; more suggests milliseconds
@@ -95,16 +98,24 @@ def _lack_runtimes(grid: Grid, rows: Rows, roles: Roles, table: Table) -> bool:
     return grid.form is Form.EVENTS or ((is_log or begin or submitted) and rows.durations is None)
 
 
+def _is_joined_index(column: Column) -> bool:
+    """Return whether a column numbers the rows from 0, and starts anew with each joined export."""
+    numbers = column.rows() if column.kind is Kind.NUMBER else np.ones(1)
+    restarts = numbers[1:][np.diff(numbers) != 1.0]
+    return numbers[0] == 0.0 and 0 < len(restarts) <= _MIN_STRETCH and not restarts.any()
+
+
 def doubt_overlap(rows: Rows, grid: Grid, number: np.ndarray, table: Table) -> None:
     """Add a doubt if rows count twice, as where joined exports overlap. ``number`` (T, N, R) counts the rows.
 
     Identical rows may also be tasks or separate requests. So they must fill stretches of time, or repeat a
-    whole step or a distant job ID that is otherwise unique.
+    whole step or an otherwise unique job ID: in a distant row, or only around one time.
     """
     if grid.form is Form.LEVELS or (grid.form is Form.STEPS and number.max() <= 1):
         return
     rows = rows.only((rows.amounts > 0.0).any(axis=1) & (rows.durations != 0.0))
-    cells = combined(*(one.codes[rows.index] for one in table.columns))
+    contents = table.columns[1:] if _is_joined_index(table.columns[0]) else table.columns
+    cells = combined(*(one.codes[rows.index] for one in contents))
     first, copies = np.unique(cells, return_index=True, return_counts=True)[1:]
     stretch = pd.Series(np.cumsum(np.diff(rows.times, prepend=0.0) != 0.0))  # of rows with one time
     copies[stretch.groupby(cells).nunique() > 2] = 2  # a row in three or more exports
@@ -114,7 +125,10 @@ def doubt_overlap(rows: Rows, grid: Grid, number: np.ndarray, table: Table) -> N
         return
     original, copy = np.flatnonzero(cells == (copies == 2).argmax())[:2]
     is_apart = np.ptp(rows.times[original:copy]) > 0.0  # tasks are listed together
-    keys = [one.codes[rows.index] for one in table.columns if is_apart and re.search(_JOB_ID, one.name)]
+    repeats = rows.times[first[copies == 2]]
+    is_at_cut = len(repeats) >= _MIN_AT_CUT and np.ptp(repeats) < _MAX_CUT_SHARE * np.ptp(rows.times)
+    keys = [one.codes[rows.index] for one in table.columns if re.search(_JOB_ID, one.name)]
+    keys = keys if is_apart or is_at_cut else []
     if grid.form is Form.STEPS and (copies[rows.times[first] == rows.times[copy]] == 2).all():
         keys = [combined(pd.factorize(rows.times)[0], rows.series())] * (len(np.unique(rows.amounts)) > 1)
     is_twice = copies[np.argsort(rows.times[first], kind="stable")] == 2

@@ -527,6 +527,19 @@ def test_rows_in_three_exports_are_refused(make) -> None:
     assert "joined exports overlap" in doubts_of(pd.concat([make()] * 3))[0]
 
 
+def test_row_numbers_that_start_anew_do_not_hide_an_overlap() -> None:
+    table = timed_jobs()
+    exports = [part.reset_index(drop=True).reset_index() for part in (table[:350], table[300:])]
+    assert "joined exports overlap" in doubts_of(pd.concat(exports))[0]
+
+
+def test_sorted_jobs_that_repeat_around_one_time_are_refused_but_pairs_of_tasks_count() -> None:
+    table = timed_jobs()
+    assert "joined exports overlap" in doubts_of(pd.concat([table, table[270:300:3]]).sort_index())[0]
+    tasks = pd.concat([table, table[::50]]).sort_index()
+    assert work(tasks) == pytest.approx(tasks["gpus"] @ tasks["runtime_hours"])
+
+
 def test_a_job_that_a_later_export_lists_again_is_refused() -> None:
     table = timed_jobs()
     assert "line 302 repeats line 282" in doubts_of(table.loc[[*range(300), 280, 295, *range(300, 600)]])[0]
@@ -561,7 +574,7 @@ def test_a_table_on_two_sheets_is_refused(cover: dict[str, Any]) -> None:
         sheets = {"March": [["time", first], *rows[:30]], "April": [["time", second], *rows[30:]]}
         Path("t.xlsx").write_bytes(a_workbook(cover | sheets))
 
-    write("gpus", "gpus")
+    write("gpus", "GPUs")
     with pytest.raises(TraceError, match=r"sheets March, April have the same columns.*--sheet"):
         read_demand("t.xlsx")
     assert read_demand("t.xlsx", Columns(sheet="April")).amounts.sum() == sum(row[1] for row in rows[30:])
