@@ -1,65 +1,57 @@
 """The module paths that stored files and the manual of 0.5.0 name, and where their contents are now."""
 
 import sys
-from functools import partial
 from importlib import import_module
+from importlib.abc import Loader
 from importlib.machinery import ModuleSpec
-from importlib.util import module_from_spec
-from typing import Any
+from types import ModuleType
 
-_SECTIONS = {  # by module of the schema
-    "": "About Config CoordinationConfig EnvironmentConfig ModelConfig Section TrainingConfig",
-    ".base": "Count Section",
-    ".constraints": "ConstraintsConfig GroupConfig",
-    ".environment": "EnvironmentConfig ObjectiveWeights",
-    ".model": "ModelConfig",
-    ".scenarios": "ScenarioTraits",
-    ".topology": "EdgeConfig TopologyOptions",
-    ".traces": "DynamicsConfig PriceTableConfig ReplayConfig ReplayEvaluation SessionPlan SessionsConfig "
-    "SessionsEvaluation SyntheticConfig",
-    ".training": "TrainingConfig",
-}
-STORED_NAMES: dict[str, dict[str, str]] = {  # {stored module: {class: its module}}
-    # RLlib's checkpoints
-    "camac_dra.environment.faces": {},
-    "camac_dra.environment.faces.rllib": {"RLlibEnvironment": "camac_dra.environment.adapters.rllib"},
-    # The dynamics in configuration files
-    "camac_dra.environment.scenarios.gpu_carbon": {"GpuCarbon": "camac_dra.apps.carbon.gpu_carbon"},
-    # Pickled plans
-    "camac_dra.scheduling": {},
-    "camac_dra.scheduling.plan": {"Plan": "camac_dra.apps.shop.scheduling"},
+_SCHEMA = ("base", "constraints", "environment", "model", "scenarios", "topology", "traces", "training")
+STORED_NAMES = {  # below camac_dra
+    # RLlib's checkpoints, and the dynamics in configuration files
+    "environment.faces.rllib": "environment.adapters.rllib",
+    "environment.scenarios.gpu_carbon": "apps.carbon.gpu_carbon",
+    # Pickled plans, demands and comparisons
+    "scheduling.plan": "apps.shop.scheduling",
+    "tables.demand": "apps.planning.demand.series",
+    "tables.inference.units": "apps.planning.demand.inference.units",
+    "tables.rows.jobs": "apps.planning.demand.rows.jobs",
+    "utils.reporting.statistics": "reporting.statistics",
     # Pickled configurations
-    "camac_dra.utils.loaded_config": {"LoadedConfig": "camac_dra.config.loaded_config"},
-    "camac_dra.utils.config": {},
-    "camac_dra.utils.config.loaded_config": {"LoadedConfig": "camac_dra.config.loaded_config"},
-    **{
-        f"camac_dra.utils.schema{module}": dict.fromkeys(names.split(), f"camac_dra.config.schema{module}")
-        for module, names in _SECTIONS.items()
-    },
-    "camac_dra.utils.config.config_loader": {
-        "ScriptPath": "camac_dra.utils.imports",
-        "build_config": "camac_dra.config.config_loader",
-    },
-    # Users' scripts and copies of cluster/slurm.sh
-    "camac_dra.utils.command_line": {"run_subcommand": "camac_dra.config.command_line"},
-    "camac_dra.deployment.plants": dict.fromkeys(
-        ("CgroupPlant", "KubernetesPlant", "WebPlant"), "camac_dra.apps.plants"
-    ),
-    "camac_dra.utils.cluster": {},
-    "camac_dra.utils.cluster.ray_session": {"ray_session": "camac_dra.cluster.ray_session"},
-    "camac_dra.utils.cluster.ray_internals": {"drop_dashboard_process": "camac_dra.cluster.ray_internals"},
+    "utils.loaded_config": "config.loaded_config",
+    "utils.config.loaded_config": "config.loaded_config",
+    "utils.schema": "config.schema",
+    **{f"utils.schema.{module}": f"config.schema.{module}" for module in _SCHEMA},
+    # Users' scripts, and their copies of cluster/slurm.sh
+    "deployment.plants": "apps.plants",
+    "utils.cluster.ray_internals": "cluster.ray_internals",
+    "utils.cluster.ray_session": "cluster.ray_session",
+    "utils.command_line": "config.command_line",
+    "utils.config.config_loader": "config.config_loader",
 }
+_PARENTS = (
+    "environment.faces",
+    "scheduling",
+    "tables.rows",
+    "utils.cluster",
+    "utils.config",
+    "utils.reporting",
+)
+_PATHS = {f"camac_dra.{path}" for path in (*STORED_NAMES, *_PARENTS)}
+
+
+class _StoredPaths(Loader):
+    """Imports a stored path as a module with the public names of its successor."""
+
+    def find_spec(self, name: str, *_: object) -> ModuleSpec | None:
+        return ModuleSpec(name, self, is_package=True) if name in _PATHS else None
+
+    def exec_module(self, module: ModuleType) -> None:
+        if successor := STORED_NAMES.get(module.__name__.removeprefix("camac_dra.")):
+            names = vars(import_module(f"camac_dra.{successor}"))
+            vars(module).update({name: value for name, value in names.items() if not name.startswith("_")})
 
 
 def register_stored_names() -> None:
-    """Make the stored paths importable. Each class is loaded on first use."""
-    for path in STORED_NAMES:
-        module = module_from_spec(ModuleSpec(path, loader=None))
-        vars(module)["__getattr__"] = partial(_stored_class, path)
-        sys.modules[path] = module
-
-
-def _stored_class(path: str, name: str) -> Any:
-    if name not in STORED_NAMES[path]:
-        raise AttributeError(f"module {path!r} has no attribute {name!r}")
-    return getattr(import_module(STORED_NAMES[path][name]), name)
+    """Make the stored paths importable, even where an upgrade has left their empty folders behind."""
+    sys.meta_path.insert(0, _StoredPaths())

@@ -13,9 +13,15 @@ They build on these layers, highest first:
 - ``text/``: compression, workbooks, encodings, separators and decimal signs.
 """
 
-import lazy_loader  # type: ignore[import-untyped]
+from camac_dra.utils.entry_points import lazy_names
 
-__getattr__, __dir__, __all__ = lazy_loader.attach(
-    "camac_dra",
-    submod_attrs={"apps.planning.demand.reading": ["read_demand"], "tables.table": ["Table", "read_table"]},
+__getattr__, __dir__, __all__ = lazy_names(
+    __name__,
+    {
+        "apps.planning.demand.reading": ["read_demand"],
+        "apps.planning.demand.series": ["Demand"],
+        "tables.columns": ["Kind"],
+        "tables.options": ["Columns"],
+        "tables.table": ["Table", "read_table"],
+    },
 )

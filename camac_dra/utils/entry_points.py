@@ -30,3 +30,15 @@ ENTRY_POINTS = {
 def load_entry_point(name: str) -> Any:
     """Import and return the object or module that `ENTRY_POINTS` lists under ``name``."""
     return resolve_name(ENTRY_POINTS[name])
+
+
+def lazy_names(package: str, names: dict[str, list[str]]) -> tuple[Any, Any, list[str]]:
+    """Return a package's ``__getattr__``, ``__dir__`` and ``__all__``, for ``names`` by module."""
+    paths = {name: f"camac_dra.{module}:{name}" for module in names for name in names[module]}
+
+    def load(name: str) -> Any:
+        if name not in paths:
+            raise AttributeError(f"module {package!r} has no attribute {name!r}")
+        return resolve_name(paths[name])
+
+    return load, paths.keys, sorted(paths)

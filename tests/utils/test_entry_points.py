@@ -2,9 +2,11 @@
 
 import re
 from pathlib import Path
+from types import ModuleType
 
 import pytest
 
+from camac_dra import tables, utils
 from camac_dra.apps.holding.schedulers import SCHEDULERS
 from camac_dra.deployment.runtime.connection import SCHEDULER_PREFIXES
 from camac_dra.utils.entry_points import ENTRY_POINTS, load_entry_point
@@ -22,3 +24,10 @@ def test_the_package_loads_exactly_the_listed_entry_points(root: Path) -> None:
 
 def test_the_core_recognises_every_scheduler() -> None:
     assert set(SCHEDULER_PREFIXES) == set(SCHEDULERS)
+
+
+@pytest.mark.parametrize("package", [utils, tables])
+def test_lazy_names_load_and_a_missing_one_names_its_package(package: ModuleType) -> None:
+    assert [getattr(package, name).__name__ for name in package.__all__] == dir(package)
+    with pytest.raises(AttributeError, match=f"module '{package.__name__}' has no attribute 'Foo'"):
+        _ = package.Foo

@@ -61,7 +61,8 @@ def test_no_other_file_imports_a_computed_name(root: Path) -> None:
         if (calls := list(dynamic_imports(file.read_text("utf-8"))))
     }
     assert found.keys() == REASONS.keys(), "import users' code with camac_dra.utils.imports.import_object"
-    assert {file: calls for file, calls in found.items() if len(calls) > 1}.keys() == {"utils/imports.py"}
+    with_several = {file for file, calls in found.items() if len(calls) > 1}
+    assert with_several == {"utils/imports.py", "utils/entry_points.py"}
 
 
 def test_a_new_setting_imports_nothing_until_it_is_listed() -> None:
