@@ -135,8 +135,8 @@ def test_deployment_prints_progress(
     config = ["--config", str(root / "rllib_configs" / "test.yaml")]
     assert run.main(["deploy", "--policy", "fair_share", *config, "--steps", "2"]) == 0
     captured = capsys.readouterr()
-    assert "1 of 2 decisions: " in captured.out + captured.err
-    assert "2 of 2 decisions: " in captured.out + captured.err
+    assert "Decision 1 of 2: " in captured.out + captured.err
+    assert "Decision 2 of 2: " in captured.out + captured.err
 
 
 def test_deploy_still_prints_its_summary_when_closing_the_plant_fails(tmp_path, capsys, monkeypatch):

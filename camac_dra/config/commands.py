@@ -1,12 +1,4 @@
-"""Commands that validate configuration files and document the settings.
-
-::
-
-    python -m camac_dra.utils validate-config FILE [--section.setting VALUE ...]
-    python -m camac_dra.utils schema [--output FILE]
-    python -m camac_dra.utils settings [--output FILE]
-    python -m camac_dra.utils default-config [--output FILE]
-"""
+"""The commands of ``python -m camac_dra.utils``, which validate files and document the settings."""
 
 import argparse
 import json

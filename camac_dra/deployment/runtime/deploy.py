@@ -179,7 +179,7 @@ class Session(ExitStack):
         """Decide until ``is_done()``, the last step or a signal. The user is told the ``goal``, if any."""
         steps = self._steps
         self._stop = self.enter_context(StopRequest(lambda: self._say("Stopping after this decision")))
-        self._say(f"Making {goal}" if goal else f"Making {counted(steps, 'decision')}")
+        self._say(f"Making {goal}" if goal else f"Making {counted(steps or 0, 'decision')}")
         try:
             self._loop.run(steps or sys.maxsize, lambda: bool(self._stop or is_done()))
         except (PlantError, FleetError) as error:

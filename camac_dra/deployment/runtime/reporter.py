@@ -57,7 +57,7 @@ class Reporter:
         self.figures.append({tag: metrics[tag] for tag in metrics if tag.startswith(_PLOTTED)})
         if time.monotonic() - self._last_line >= SECONDS_BETWEEN_LINES:
             self._last_line = time.monotonic()
-            self._say(f"{step + 1}{self._of_total} decisions: {self._format_progress(metrics)}")
+            self._say(f"Decision {step + 1}{self._of_total}: {self._format_progress(metrics)}")
         if self._writer is not None:
             self._has_been_nonzero.update(tag for tag, value in metrics.items() if value)
             self._writer.add_scalars({tag: metrics[tag] for tag in metrics if self._is_logged(tag)}, step)

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from camac_dra.apps.plants import KubernetesPlant
-from camac_dra.apps.plants.kubernetes import eviction, lease
+from camac_dra.apps.plants.kubernetes import excess, lease
 from tests.apps.plants.kubernetes_plants import Start
 from tests.apps.plants.kubernetes_teams import Team, account_token, kubeconfig
 from tests.coordination.small_plants import problem
@@ -28,7 +28,7 @@ def teams(kubernetes: ControlPlane, tmp_path: Path, monkeypatch: pytest.MonkeyPa
 @pytest.fixture
 def start(teams: list[Team], monkeypatch: pytest.MonkeyPatch) -> Iterator[Start]:
     """Return a function that starts a plant on the two teams, given capacities."""
-    monkeypatch.setattr(eviction, "MAX_POD_AGE", math.inf)  # independent of machine speed
+    monkeypatch.setattr(excess, "MAX_POD_AGE", math.inf)  # independent of machine speed
     plants = []
 
     def start_plant(evict: bool = False, **capacities: float) -> KubernetesPlant:

@@ -20,7 +20,7 @@ import pytest
 from urllib3.exceptions import HTTPError
 
 from camac_dra.apps.plants import KubernetesPlant, http_client
-from camac_dra.apps.plants.kubernetes import credentials, eviction, excess, limits
+from camac_dra.apps.plants.kubernetes import credentials, excess, limits
 from camac_dra.apps.plants.kubernetes.api import Api
 from camac_dra.utils.errors import PlantError
 from tests.apps.plants.kubernetes_teams import EVICTION_RIGHTS, QUOTA_RIGHTS, Team, account_token, kubeconfig
@@ -312,7 +312,7 @@ def full_namespace(plane: ControlPlane, respond: Any, monkeypatch: pytest.Monkey
     assert team.try_pod("first", 1)
     monkeypatch.setenv("PLANT_TOKEN", account_token(plane))
     monkeypatch.setattr(excess, "PAUSE", (0.05, 0.05))
-    monkeypatch.setattr(eviction, "MAX_POD_AGE", math.inf)  # independent of machine speed
+    monkeypatch.setattr(excess, "MAX_POD_AGE", math.inf)  # independent of machine speed
     monkeypatch.setattr("camac_dra.apps.plants.kubernetes.plant.QUOTA_WAIT", (60.0, 60.0))
     with (
         serving(respond) as url,

@@ -14,7 +14,7 @@ import pytest
 
 from camac_dra import run
 from camac_dra.apps.plants import KubernetesPlant
-from camac_dra.apps.plants.kubernetes import api, eviction, quotas
+from camac_dra.apps.plants.kubernetes import api, excess, quotas
 from camac_dra.apps.plants.kubernetes import plant as plant_module
 from camac_dra.apps.plants.kubernetes.excess import ExcessMonitor
 from camac_dra.config.schema import CoordinationConfig
@@ -177,7 +177,7 @@ def test_pods_that_exactly_fill_a_quota_are_not_evicted(teams, start: Start, cap
 
 @pytest.mark.slow
 def test_evictions_are_rate_limited_per_namespace(teams, start: Start, caplog, monkeypatch) -> None:
-    monkeypatch.setattr(eviction, "MAX_EVICTIONS", 1)
+    monkeypatch.setattr(excess, "MAX_EVICTIONS", 1)
     fill_cluster(teams, start)
     for name in ("first", "second"):
         create_excess_pod(teams[0], name)
@@ -237,7 +237,7 @@ def delayed_check(name: str) -> Iterator[None]:
     released = threading.Event()
     with pytest.MonkeyPatch.context() as patched:
         patched.setattr(ExcessMonitor, "_check", check_later)
-        patched.setattr(eviction, "MAX_POD_AGE", math.inf)
+        patched.setattr(excess, "MAX_POD_AGE", math.inf)
         yield
         released.set()
         eventually(lambda: name in checked)
@@ -288,7 +288,7 @@ def test_pod_admitted_after_a_raise_stays_if_the_raise_is_undone_by_hand(teams, 
 
 @pytest.mark.slow
 def test_pod_older_than_the_age_limit_is_not_evicted(teams, start: Start, caplog, monkeypatch) -> None:
-    monkeypatch.setattr(eviction, "MAX_POD_AGE", -1.0)
+    monkeypatch.setattr(excess, "MAX_POD_AGE", -1.0)
     fill_cluster(teams, start)
     create_excess_pod(teams[0], "extra")
     message = r"The pod keeps running because it is already \d+ s old according to this machine's clock"
