@@ -53,6 +53,7 @@ $(libraries): requirements.txt setup.py camac_dra/__init__.py $(installed_torch)
 	@touch $@
 
 $(installed): $(libraries) $(wildcard $(patsubst %,camac_dra/%/*.py,apps/planning apps/holding models/forecasting environment/observations environment/scenarios/job_shop environment/scenarios/job_shop/order_book utils))
+	@echo "Compiling the inner loops; once, this takes a minute or two"
 	@$(bin)/python -m camac_dra.precompile
 	@touch $@
 

@@ -8,11 +8,9 @@ from pathlib import Path
 from typing import Any
 
 from camac_dra.config.schema.base import shown
-from camac_dra.config.schema.yaml_format import MAX_DEPTH, dump_yaml, inline_yaml, parse_int, parse_yaml
+from camac_dra.config.schema.yaml_format import MAX_DEPTH, parse_int, parse_yaml
 from camac_dra.utils.errors import ConfigurationError, did_you_mean
 from camac_dra.utils.files import read_file
-
-__all__ = ["SHIPPED", "Origin", "dump_yaml", "inline_yaml", "parse_yaml", "read_config_file"]
 
 MAX_CONFIG_BYTES = 4 * 2**20
 

@@ -9,14 +9,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, Literal, NoReturn
 
-from camac_dra.config.config_file import (
-    MAX_CONFIG_BYTES,
-    SHIPPED,
-    Origin,
-    dump_yaml,
-    parse_yaml,
-    read_config_file,
-)
+from camac_dra.config.config_file import MAX_CONFIG_BYTES, SHIPPED, Origin, parse_yaml, read_config_file
 from camac_dra.config.loaded_config import LoadedConfig
 from camac_dra.config.schema import TWO_NAMES, About, Config
 from camac_dra.config.schema.base import UNIMPORTABLE, not_importable
@@ -24,7 +17,7 @@ from camac_dra.config.schema.catalog import MAX_LISTED, settings
 from camac_dra.config.schema.python_values import stored_parts
 from camac_dra.config.schema.resolver import Resolver, changed_options, storable_form
 from camac_dra.config.schema.scenarios import CURRENT_READING, dynamics_section
-from camac_dra.config.schema.yaml_format import MAX_DEPTH, MAX_NODES
+from camac_dra.config.schema.yaml_format import MAX_DEPTH, MAX_NODES, dump_yaml
 from camac_dra.config.validation import (
     checked,
     dumped,

@@ -13,11 +13,11 @@ import torch
 from gymnasium import spaces
 
 from camac_dra.config.code_settings import Trust, stored_config, untrusted_code, with_loaded_code_trusted
-from camac_dra.config.config_file import inline_yaml
 from camac_dra.config.config_loader import import_callable, is_within, raw_value, with_placeholders
 from camac_dra.config.schema import Config, EnvironmentConfig
 from camac_dra.config.schema.algorithms import spec_for
 from camac_dra.config.schema.model import MOST_LIKELY
+from camac_dra.config.schema.yaml_format import inline_yaml
 from camac_dra.config.validation import plain, plain_settings
 from camac_dra.environment.third_party import ThirdPartyFactory
 from camac_dra.environment.vector_environment import VectorEnvironment

@@ -1,16 +1,7 @@
-"""Readers for users' tables of orders, prices and traces. The public names load on first use.
+"""Readers for users' tables: `orders`, `prices`, and the scenarios' traces (`strict_csv`, `event_times`).
 
-- ``orders`` reads the shops of ``utils.shop``, with ``order_table/``, ``shop_formats`` and ``shop_limits``.
-- ``prices/`` reads price tables, and ``event_times`` the time columns of events such as charging sessions.
-- ``strict_csv`` reads the scenarios' traces, whose columns are fixed. ``trace_cache`` keeps the small ones.
-
-They build on these layers, highest first:
-
-- ``inference/``: the rules that find the time columns; ``options`` has the user's overrides.
-- ``table``, ``columns``, ``job_steps``, ``slurm``: a `Table` of parsed columns.
-- ``io/``: file formats, read into cells of text.
-- ``cells/``: parsers for headings, numbers, timestamps and time zones.
-- ``text/``: compression, workbooks, encodings, separators and decimal signs.
+They build on these layers, highest first: `inference` finds time columns, `table` holds parsed columns, `io`
+reads file formats, `cells` parses values, and `text` splits bytes into cells. The public names load lazily.
 """
 
 from camac_dra.utils.entry_points import lazy_names

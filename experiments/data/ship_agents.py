@@ -9,10 +9,10 @@ import re
 from dataclasses import replace
 from pathlib import Path
 
-from camac_dra.config.config_file import dump_yaml
 from camac_dra.config.config_loader import as_portable_dict
 from camac_dra.config.data_files import data_files
 from camac_dra.config.schema import Config
+from camac_dra.config.schema.yaml_format import dump_yaml
 from camac_dra.models import checkpoints
 from camac_dra.models.policy_loading import joint_policy, saved_config
 from camac_dra.utils.errors import CamacError, ConfigurationError

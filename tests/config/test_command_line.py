@@ -8,8 +8,8 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from camac_dra.config.command_line import parse_arguments
-from camac_dra.config.config_file import inline_yaml
 from camac_dra.config.config_loader import ConfigLoader, apply_overrides, build_config
+from camac_dra.config.schema.yaml_format import inline_yaml
 from camac_dra.utils.errors import ConfigurationError
 
 PARSER = argparse.ArgumentParser()

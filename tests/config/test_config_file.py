@@ -8,7 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from camac_dra.config.config_file import dump_yaml, inline_yaml, parse_yaml, read_config_file
+from camac_dra.config.config_file import parse_yaml, read_config_file
+from camac_dra.config.schema.yaml_format import dump_yaml, inline_yaml
 
 PLAIN = st.recursive(
     st.none()

@@ -10,7 +10,7 @@ from typing import Any
 
 from camac_dra.apps.planning.demand.prices import Prices
 from camac_dra.apps.planning.demand.series import Demand
-from camac_dra.config.config_file import inline_yaml
+from camac_dra.config.schema.yaml_format import inline_yaml
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.files import atomic_write_bytes, atomic_write_text
 from camac_dra.utils.job_paths import persistent_output_path

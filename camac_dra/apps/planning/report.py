@@ -22,7 +22,7 @@ from camac_dra.apps.planning.rules import POOL, SHARING_RULES
 from camac_dra.apps.planning.simulators import WholeJobs
 from camac_dra.apps.planning.words import cautions, caveats, headline, table_headings, table_rows
 from camac_dra.config.command_line import module_command
-from camac_dra.config.config_file import inline_yaml
+from camac_dra.config.schema.yaml_format import inline_yaml
 from camac_dra.reporting.page import Finding, Page
 from camac_dra.tables.options import Columns
 from camac_dra.utils.files import atomic_write_bytes, json_bytes

@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import Any
 
 from camac_dra.config.code_settings import stored_config
-from camac_dra.config.config_file import dump_yaml
 from camac_dra.config.data_files import data_digests, replaced
 from camac_dra.config.schema import CHANGEABLE_ON_RESUME, Config
 from camac_dra.config.schema.scenarios import OPTIONS, READING, dynamics_section
+from camac_dra.config.schema.yaml_format import dump_yaml
 from camac_dra.migrations import settings as legacy
 from camac_dra.models.checkpoints import (
     FOLDER,

@@ -39,7 +39,7 @@ class JobShop(BiddingShop):
     num_features = len(FEATURES)
     closing_advice = (
         "Next, schedule your own orders (a table of order,machine,time)",
-        "schedule orders.csv --checkpoint RUN --output plan.csv",
+        "schedule routes.csv --checkpoint RUN --output plan.csv",
     )
 
     @classmethod
