@@ -1,6 +1,7 @@
 """Lower layers find the entry points of higher ones by name."""
 
 import re
+from collections.abc import Mapping
 from pathlib import Path
 from types import ModuleType
 
@@ -11,10 +12,23 @@ from camac_dra.apps.holding.schedulers import SCHEDULERS
 from camac_dra.deployment.runtime.connection import SCHEDULER_PREFIXES
 from camac_dra.utils.entry_points import ENTRY_POINTS, load_entry_point
 
+CORE_LAYERS = {
+    "config_commands": "config",
+    "RLlibTraining": "rllib",
+    **dict.fromkeys(
+        ["VectorEnvironment", "dynamics_class", "deadline_sizes", "third_party_sizes"], "environment"
+    ),
+}
+
 
 @pytest.mark.parametrize("name", ENTRY_POINTS)
-def test_entry_point_exists(name: str) -> None:
-    assert load_entry_point(name) is not None
+def test_entry_point_is_defined_in_its_layer(name: str) -> None:
+    entry_point = load_entry_point(name)
+    if isinstance(entry_point, Mapping):
+        entry_point = entry_point["kubernetes"]
+    definition = getattr(entry_point, "run", entry_point)
+    module = getattr(definition, "__module__", definition.__name__)
+    assert module.startswith(f"camac_dra.{CORE_LAYERS.get(name, 'apps')}.")
 
 
 def test_the_package_loads_exactly_the_listed_entry_points(root: Path) -> None:
