@@ -97,7 +97,7 @@ def test_own_talking_network_trains_and_deploys(ray_cluster: Any, capsys: pytest
     short_run = "16 --training.total_envs 8 --training.evaluation_episodes 1"
     options = f"{short_run} --training.evaluation_time_limit 0 --agents_per_actor 8 --quiet"
     assert main([*words, *options.split()]) == 0
-    assert "Exchanged:   2.0 messages, 2.1 KiB per decision" in capsys.readouterr().out
+    assert "Exchanged:   2.0 learned messages, 2.1 KiB per decision" in capsys.readouterr().out
     (shop,) = comparison()["instances"]
     (deployed,) = Path("runs").glob("*/deployed/schedule.csv")
     ends = [float(row["end"]) for row in csv.DictReader(deployed.read_text().splitlines())]

@@ -76,7 +76,10 @@ def test_deployed_communication_model_sends_its_messages_over_the_message_bus(
     assert run.main(["evaluate", *common, "evaluated.json", "--episodes", "1", "--heuristics", "none"]) == 0
     capsys.readouterr()
     assert run.main(["deploy", "--quiet", "--agents_per_actor", "2", *common, "deployed.json"]) == 0
-    assert "Exchanged:   4.0 messages, 0.1 KiB per decision; 0.00 late or lost" in capsys.readouterr().out
+    assert (
+        "Exchanged:   4.0 learned messages, 0.1 KiB per decision; 0.00 late or lost"
+        in capsys.readouterr().out
+    )
     expected = next(row for row in load_json(Path("evaluated.json"))["rows"] if row["name"] == "trained")
     metrics = load_json(Path("deployed.json"))
     assert metrics["episodes"][0]["efficiency"] == expected["measures"]["efficiency"]

@@ -147,5 +147,5 @@ def test_short_main_job_runs_from_the_installed_package(installed: Path, tmp_pat
         timeout=280,
     )
     assert result.returncode == 0, result.stderr
-    assert "Exchanged:   2.0 messages" in result.stdout
+    assert "Exchanged:   2.0 learned messages" in result.stdout
     assert (tmp_path / "runs" / "run" / "deployed" / "schedule.csv").exists()

@@ -50,7 +50,7 @@ def rows_of(run):
 def test_the_orders_learn_and_talk_over_the_bus(trained, root, tmp_path):
     run, screen = trained
     assert re.search(r"no_messages agents .*With all their messages dropped, the gap is \d", screen)
-    assert "Exchanged: 2.0 messages, 19.9 KiB per decision; 0.00 late or lost" in screen
+    assert "Exchanged: 2.0 learned messages, 19.9 KiB per decision; 0.00 late or lost" in screen
     rows = rows_of(run)
     gaps = {name: row["measures"]["gap"] for name, row in rows.items()}
     assert gaps["tabu"] < gaps["trained"] < min(gaps["untrained"], gaps["random"])

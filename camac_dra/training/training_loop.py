@@ -129,7 +129,8 @@ class TrainingLoop:
         self._seconds_before = 0.0
         self._limit: TimeLimit  # covers the whole run; unlimited until a signal arrives
         self._reward: float | None = None  # of the latest training episodes
-        self._previews: list[tuple[int, Planned[dict[str, float]]]] = []  # unplayed, with their env steps
+        self._previews: list[tuple[int, Planned[dict[str, Any]]]] = []  # unplayed, with their env steps
+        self._latest_preview: dict[str, Any] | None = None
         self._masked_agents: set[str] = set()  # that have had an action mask, in any process
         self._has_warned_of_cut_off = False
         self._is_rescored = False  # whether the restored scores were on another scale
@@ -442,7 +443,7 @@ class TrainingLoop:
                 warn_once(warning)
 
     def _show_progress(self, rate: float | None = None) -> None:
-        validation = self.history.evaluations[-1] if self.history.evaluations else None
+        validation = self.history.evaluations[-1] if self.history.evaluations else self._latest_preview
         remark = self.task.describe_progress(self._reward, validation)
         self._display.update(self.algorithm.counters.env_steps, rate, self._seconds_left(), remark)
 
@@ -452,7 +453,7 @@ class TrainingLoop:
         return self.measure is not None or self.task.curve_budget.shows_validations(self.config)
 
     def _preview(self, steps_before: int) -> None:
-        """Run an extra evaluation for TensorBoard, if one is due and the loop has no custom ``measure``.
+        """Run an extra evaluation for curves and progress, if it is due and there is no custom ``measure``.
 
         It affects neither the training history nor the global random generators. Previews that would leave
         workers idle wait for later ones, or for the next validation.
@@ -472,8 +473,10 @@ class TrainingLoop:
 
     def _log_previews(self) -> None:
         while self._previews and self._events is not None:
-            env_steps, scalars = self._previews.pop(0)
-            self._events.add_scalars(scalars(), env_steps)
+            env_steps, planned = self._previews.pop(0)
+            if measures := planned():
+                self._latest_preview = measures
+                self._events.add_scalars(self._curves.overview(measures), env_steps)
 
     def _record_breakdown(self, result: dict[str, Any]) -> Row:
         """Record metrics by policy and by agent, if there are several; return them as TensorBoard scalars."""

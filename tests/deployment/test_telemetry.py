@@ -49,7 +49,9 @@ def test_metrics_match_the_recorded_decisions() -> None:
         {"cpu": {"a": 0.0, "b": 2.0}},
     )
     assert "proposed by the agents, per decision: cpu 3 (actual 6)" in format_lines(summary_lines(summary))
-    assert "4.0 messages, 2.0 KiB per decision; 0.50 late or lost" in format_lines(summary_lines(summary))
+    assert "4.0 learned messages, 2.0 KiB per decision; 0.50 late or lost" in format_lines(
+        summary_lines(summary)
+    )
     assert "2 deaths, 1 restarts, back after 3.0 s" in format_lines(summary_lines(summary))
 
 

@@ -1,5 +1,7 @@
 """The overview curves that TensorBoard shows first."""
 
+import io
+import re
 from pathlib import Path
 from typing import Any
 
@@ -9,10 +11,11 @@ from tensorboard.backend.event_processing.event_accumulator import EventAccumula
 
 from camac_dra.config.config_loader import build_config
 from camac_dra.models.heuristics import make_heuristic
+from camac_dra.reporting.progress import Display
 from camac_dra.training.algorithms.learner import learner_class_for, total_env_steps
 from camac_dra.training.evaluation.episodes import evaluate, selection_seed
 from camac_dra.training.evaluation.overview import preview_due
-from camac_dra.training.experiment import Experiment
+from camac_dra.training.experiment import Experiment, SessionOptions
 from tests.training.small_runs import assert_same_training, event_steps, train
 
 SCORE = "0_overview/1_score"
@@ -82,6 +85,18 @@ def test_short_run_draws_its_curve_and_its_rival_from_the_same_few_episodes(tiny
         line = EventAccumulator(str(run / "best_rule_fair_share")).Reload().Scalars(SCORE)
         rule = evaluate(make_heuristic("fair_share", config), config, per_point, selection_seed(config))
         assert line[0].value == pytest.approx(rule.efficiency.mean())
+
+
+def test_progress_shows_a_score_before_the_first_validation(tiny: Any) -> None:
+    config = tiny(
+        training__num_episodes=12, training__evaluation_episodes=1, training__evaluation_interval=None
+    )
+    log = io.StringIO()
+    with Experiment.start(config, SessionOptions(Display(log, seconds=0.0))) as experiment:
+        experiment.train()
+    first_score = EventAccumulator(str(experiment.run.path)).Reload().Scalars(SCORE)[1].value
+    (shown,) = re.findall(r"33.3%.* validation score (\S+)", log.getvalue())
+    assert float(shown) == pytest.approx(first_score, abs=1e-3)
 
 
 @pytest.mark.slow

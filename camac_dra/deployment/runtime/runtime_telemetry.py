@@ -145,8 +145,8 @@ def runtime_lines(summary: RuntimeSummary, results: Mapping[str, str]) -> dict[s
 def format_traffic(summary: RuntimeSummary) -> str:
     """Return a summary's learned messages as a phrase."""
     return (
-        f"{summary.learned_messages:.1f} messages, {summary.learned_bytes / 1024:.1f} KiB per decision; "
-        f"{summary.missed_messages:.2f} late or lost"
+        f"{summary.learned_messages:.1f} learned messages, {summary.learned_bytes / 1024:.1f} KiB "
+        f"per decision; {summary.missed_messages:.2f} late or lost"
     )
 
 

@@ -8,7 +8,7 @@ import shutil
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import get_args
+from typing import Any, get_args
 
 from camac_dra.config.schema import Config
 from camac_dra.environment.heuristic import RequestPolicy
@@ -48,10 +48,8 @@ def preview_due(config: Config, iteration: int, before: int, after: int, total: 
     return PREVIEWS * after // total > PREVIEWS * before // total
 
 
-def plan_preview(
-    config: Config, policy: RequestPolicy, champion: Champion | None
-) -> Planned[dict[str, float]]:
-    """Plan a policy's metrics for the TensorBoard overview charts; none if the time limit expires first."""
+def plan_preview(config: Config, policy: RequestPolicy, champion: Champion | None) -> Planned[dict[str, Any]]:
+    """Plan a policy's metrics and score on a few validation episodes; none if time runs out first."""
     task = task_for(config).variant(config.for_validation())
     try:
         planned = task.plan_score(
@@ -60,10 +58,10 @@ def plan_preview(
     except OutOfTimeError:
         return dict
 
-    def result() -> dict[str, float]:
+    def result() -> dict[str, Any]:
         with suppress(OutOfTimeError):
             metrics, score = planned()
-            return task.curves().overview({**metrics, "score": score})
+            return {**metrics, "score": score}
         return {}
 
     return result
@@ -92,21 +90,15 @@ def write_references(task: Task, rules: Sequence[str], run: Path, steps: Sequenc
         for earlier in run.glob(f"best_{kind}_*"):
             shutil.rmtree(earlier, ignore_errors=True)
     for rule in rules:
-        _write_reference(task, rule, run, steps)
-
-
-def _write_reference(task: Task, rule: str, run: Path, steps: Sequence[int]) -> None:
-    try:
-        with time_limit(task.config.training.evaluation_time_limit):
+        metrics = None
+        with suppress(OutOfTimeError), time_limit(task.config.training.evaluation_time_limit):
             metrics = task.rival_metrics(rule)
-    except OutOfTimeError:
-        return
-    if metrics is None:
-        return
-    scalars = task.curves().overview(metrics)
-    folder = run / f"best_{task.baseline_kind(rule)}_{rule}"
-    with output_errors(folder):
-        folder.mkdir(exist_ok=True)
-    with closing(EventWriter(folder, purge_step=0)) as events:
-        for step in steps:
-            events.add_scalars(scalars, step)
+        if metrics is None:
+            continue
+        scalars = task.curves().overview(metrics)
+        folder = run / f"best_{task.baseline_kind(rule)}_{rule}"
+        with output_errors(folder):
+            folder.mkdir(exist_ok=True)
+        with closing(EventWriter(folder, purge_step=0)) as events:
+            for step in steps:
+                events.add_scalars(scalars, step)
