@@ -9,8 +9,7 @@ test episodes. A result is kept in --output as soon as it is complete, so the sa
 one.
 
 The test has 20 episodes in cologne and 100 in cells, of which random and untrained agents play only the first
-2 and 20. A lead's interval combines Student's over seeds with that over episodes. The manual's CPU times are
-from a machine with 2 Xeon cores at 2 GHz.
+2 and 20. A lead's interval combines Student's over seeds with that over episodes.
 
 cologne has 8 signals and 2,046 trips, on libsumo in processes of its own, whose CPU time is included. Every
 ten seconds, a signal chooses its green phase. For each phase, it sees the vehicles that would pass, by
@@ -27,7 +26,7 @@ its sampled and most likely actions.
 
 The rules see what agents without neighbours see. look_ahead and spare_cells are the best of about 30 and 20
 variants on validation episodes. PPO's settings are the best of two and four trials on seed 10, and are not
-tuned for neighbours. It all takes 1.3 CPU hours. libsumo's warning about pyarrow's version is harmless.
+tuned for neighbours. It all takes up to 1.3 CPU hours. libsumo's warning about pyarrow's version is harmless.
 
 [4] Ault and Sharon, "Reinforcement Learning Benchmarks for Traffic Signal Control", 2021: Pi-Star-Lab/RESCO
 at commit fc65e91, resco_benchmark/utils/avg_timeLoss.py, the last 10 of 1,400 episodes. It is not like for

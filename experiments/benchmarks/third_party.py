@@ -8,14 +8,11 @@ plays new episodes. A run's result is kept in --output as soon as it ends, so th
 stopped one. Empty that folder to measure changed code.
 
 The test has 1,000 episodes, except for RWARE with 64, and pong and the penalty game with 100. Tic-tac-toe's
-score is the mean of both sides. The manual's CPU times are from a machine with 2 AMD EPYC cores, or for pong
-with 2 Xeon cores at 2 GHz, and for tic-tac-toe with 2 faster ones. Pong's peak memory is that of seed 2.
-simulator_examples.py measures cologne and cells.
+score is the mean of both sides. simulator_examples.py measures cologne and cells.
 
-All tasks take 2.9 CPU hours, and BenchMARL another 0.9. The results are from lbforaging 2.0.0, mpe2 1.1.1,
-vmas 1.5.2, rware 2.0.0 and pettingzoo 1.27.0. RWARE and pong were run with ``--training.evaluation_interval
-20``; their shipped configurations validate less often. The penalty game and RWARE have the default settings,
-and pong's are not tuned.
+All tasks take up to three CPU hours, and BenchMARL another one. The results are from lbforaging 2.0.0, mpe2
+1.2.0, vmas 1.5.2, rware 2.0.0 and pettingzoo 1.28. The penalty game and RWARE have the default settings, and
+pong's are not tuned.
 
 [1] Papoudakis, Christianos, Schäfer and Albrecht, "Benchmarking Multi-Agent Deep Reinforcement Learning
 Algorithms in Cooperative Tasks", 2021, arXiv 2006.07869v4, table 3: the best evaluation during training, over
