@@ -166,6 +166,8 @@ def test_readme_script_trains_compares_and_deploys(capsys: pytest.CaptureFixture
     (code,) = re.findall(PYTHON_BLOCK, TEXTS["README.md"])
     output = run_as_script(code, capsys)
     assert re.search("trained .* take_turns .* no_messages .* Decisions: 50 .* Fallbacks: none", output)
+    assert " learned messages, " in output
+    assert "Messages: 0 sent" not in output
 
 
 @pytest.mark.usefixtures("ray_cluster", "project_folder")

@@ -129,6 +129,7 @@ class TrainingLoop:
         self._seconds_before = 0.0
         self._limit: TimeLimit  # covers the whole run; unlimited until a signal arrives
         self._reward: float | None = None  # of the latest training episodes
+        self._rate: float | None = None  # agent steps per second in the latest iteration
         self._previews: list[tuple[int, Planned[dict[str, Any]]]] = []  # unplayed, with their env steps
         self._latest_preview: dict[str, Any] | None = None
         self._masked_agents: set[str] = set()  # that have had an action mask, in any process
@@ -252,8 +253,8 @@ class TrainingLoop:
                 self.signal_number = stop.signal_number
                 self._save()
                 self._write_metrics(status)
+                self._show_progress()
                 if needs_evaluation:
-                    self._show_progress()
                     self.on_evaluation(self.history.evaluations[-1])
         except TrainingDivergedError as error:
             self._write_metrics(Status.DIVERGED)
@@ -405,7 +406,7 @@ class TrainingLoop:
         if not before["episodes"]:
             with suppress(OutOfTimeError):
                 self.task.check_payoff(episodes)
-        rate = (counters["agent_steps"] - before["agent_steps"]) / (time.perf_counter() - started)
+        self._rate = (counters["agent_steps"] - before["agent_steps"]) / (time.perf_counter() - started)
         row = iteration_row(result, counters, episodes)
         self.history.add_iteration(row, episodes)
         self.history.seconds = self._seconds()
@@ -418,7 +419,7 @@ class TrainingLoop:
         waiting = result.get(WAITING_SHARE)
         self._events.add_scalars(
             self._curves.scalars("training", scalars)
-            | {"timing/agent_steps_per_second": rate}
+            | {"timing/agent_steps_per_second": self._rate}
             | ({} if waiting is None else {f"timing/{WAITING_SHARE}": waiting})
             | ({} if score is None else {TRAINING_REWARD: score})
             | self.task.fixed_scalars
@@ -431,7 +432,7 @@ class TrainingLoop:
         self._preview(before["env_steps"])
         if score is not None:
             self._reward = score
-        self._show_progress(rate)
+        self._show_progress()
 
     def _warn_if_cut_off(self, episodes: Sequence[Mapping[str, float]]) -> None:
         """Warn of the first iteration in which ``max_episode_length`` has ended episodes too early."""
@@ -442,10 +443,15 @@ class TrainingLoop:
                 self._has_warned_of_cut_off = True
                 warn_once(warning)
 
-    def _show_progress(self, rate: float | None = None) -> None:
+    def _show_progress(self) -> None:
+        done = self.algorithm.counters.env_steps
+        if done >= self._total and self._current_score() is None:
+            return  # the last update waits for the final validation
         validation = self.history.evaluations[-1] if self.history.evaluations else self._latest_preview
         remark = self.task.describe_progress(self._reward, validation)
-        self._display.update(self.algorithm.counters.env_steps, rate, self._seconds_left(), remark)
+        if validation is not None and not self.history.evaluations:
+            remark += " (estimate)"
+        self._display.update(done, self._rate, self._seconds_left(), remark)
 
     @property
     def _shows_validations(self) -> bool:
@@ -460,9 +466,7 @@ class TrainingLoop:
         """
         counters = self.algorithm.counters
         due = preview_due(self.config, counters.iterations, steps_before, counters.env_steps, self._total)
-        if not due or self.measure is not None:
-            return
-        if self._shows_validations and self._evaluation_due():
+        if not due or self.measure is not None or (self._shows_validations and self._evaluation_due()):
             return
         with preserved_global_generators():
             policy = self.algorithm.joint_policy()
@@ -517,9 +521,7 @@ class TrainingLoop:
 
     def _champion(self) -> Champion | None:
         """Return the run's best policy so far, if the task uses one and one has been evaluated."""
-        if not self.task.uses_champion:
-            return None
-        best = self._run.checkpoints.best()
+        best = self._run.checkpoints.best() if self.task.uses_champion else None
         if best is None:
             return None
         leads = {row["iteration"]: row.get("lead", 0.0) for row in self.history.evaluations}

@@ -2,7 +2,6 @@
 
 import json
 from contextlib import nullcontext
-from unittest.mock import patch
 
 import numpy as np
 import pytest
@@ -14,7 +13,6 @@ from camac_dra.environment.third_party import ThirdPartyFactory
 from camac_dra.run import main
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.third_party.history import depends_on_history
-from camac_dra.training.evaluation.third_party.metric_checks import check_metrics
 from camac_dra.training.evaluation.third_party.random_play import RandomPolicy
 from camac_dra.training.studies import benchmark
 from camac_dra.utils.errors import ConfigurationError
@@ -113,13 +111,9 @@ def test_metrics_are_checked_before_training(metrics, fault):
         task.check_episodes()
 
 
-@pytest.mark.parametrize(("length", "episodes"), [(8, 16), (300, 2)])
-def test_the_check_of_a_score_plays_fewer_episodes_if_they_are_long(length, episodes, monkeypatch):
-    monkeypatch.setattr(f"{__name__}.STEPS", length)
-    problem = build_config(settings(takings="sum")).environment
-    with patch.object(Stalls, "step", autospec=True, side_effect=Stalls.step) as step:
-        check_metrics(problem)
-    assert step.call_count == episodes * length
+def test_the_check_of_a_score_is_announced_before_it_plays(tmp_path, capsys):
+    assert train(tmp_path, settings(sales="mean")) == 2
+    assert "to check that sales can rank policies" in capsys.readouterr().err
 
 
 @pytest.mark.slow

@@ -87,7 +87,7 @@ def test_short_run_draws_its_curve_and_its_rival_from_the_same_few_episodes(tiny
         assert line[0].value == pytest.approx(rule.efficiency.mean())
 
 
-def test_progress_shows_a_score_before_the_first_validation(tiny: Any) -> None:
+def test_progress_shows_a_score_from_the_start_and_ends_once_with_the_validation(tiny: Any) -> None:
     config = tiny(
         training__num_episodes=12, training__evaluation_episodes=1, training__evaluation_interval=None
     )
@@ -95,8 +95,11 @@ def test_progress_shows_a_score_before_the_first_validation(tiny: Any) -> None:
     with Experiment.start(config, SessionOptions(Display(log, seconds=0.0))) as experiment:
         experiment.train()
     first_score = EventAccumulator(str(experiment.run.path)).Reload().Scalars(SCORE)[1].value
-    (shown,) = re.findall(r"33.3%.* validation score (\S+)", log.getvalue())
+    (shown,) = re.findall(r"33.3%.* validation score (\S+) \(estimate\)", log.getvalue())
     assert float(shown) == pytest.approx(first_score, abs=1e-3)
+    (final,) = re.findall(r"100.0%.* validation score (\S+)  \S+ agent steps/s", log.getvalue())
+    assert float(final) == pytest.approx(experiment.loop.history.evaluations[-1]["score"], abs=1e-3)
+    assert log.getvalue().count("100.0%") == 1
 
 
 @pytest.mark.slow

@@ -134,7 +134,7 @@ def runtime_lines(summary: RuntimeSummary, results: Mapping[str, str]) -> dict[s
     }
     if summary.learned_messages:
         lines["Exchanged"] = format_traffic(summary)
-    if (counts := summary.agent_messages) is not None:
+    if (counts := summary.agent_messages) is not None and (counts.sent or not summary.learned_messages):
         lines["Messages"] = (
             f"{counts.sent:,} sent, {counts.delivered:,} delivered, {counts.dead:,} dead, "
             f"{counts.waiting:,} waiting at the end; {counts.late:,} late"

@@ -71,7 +71,7 @@ class CurveSelection:
 
 @dataclass(frozen=True)
 class CurveBudget:
-    """The episodes that a run may spend on previews, which are evaluations only for the curves."""
+    """The episodes that a run may spend on previews, which are evaluations only for display."""
 
     share: float  # ratio of preview episodes to training episodes
     min_episodes: int  # per preview

@@ -29,7 +29,7 @@ def preview_due(config: Config, iteration: int, before: int, after: int, total: 
     """Return whether to run an extra evaluation after this training iteration.
 
     Extra evaluations add points to the TensorBoard overview curves: one before training, at iteration 0, and
-    more if too few validations are on the curves.
+    more if too few validations are on the curves. The progress bar shows them until the first validation.
 
     ``before`` and ``after`` are the environment step counts at the start and end of the iteration. ``total``
     is the step count of the whole run. The decision does not depend on wall-clock time, so a resumed run gets
