@@ -19,7 +19,7 @@ environments, 25 steps per iteration, 3 epochs of 8 minibatches, a learning rate
 0.005, gamma 0.9, lambda 0.8, a clip range of 0.2, an entropy bonus of 0.01 and a gradient norm of at most
 0.5. Ours also normalises observations and returns, bootstraps at the time limit, and lets the entropy bonus
 fall to 0; its times include validation and checkpoints. JaxMARL's clips the value loss. Times are wall-clock
-times. Both sides started together, each pinned to one core.
+times. Each side has one core.
 
 This script does not run JaxMARL. Its figures are from version 0.2.0 with JAX 0.10.2: the unchanged make_train
 of baselines/IPPO/ippo_ff_mpe.py at commit c793d09, for one seed, without Hydra, Weights & Biases or a
