@@ -198,8 +198,8 @@ class Experiment(AbstractContextManager["Experiment"]):
         outputs = OutputWatch(config)
         config = fit_run_to_data(config)
         probes_later = is_spread(config.training.num_samplers)  # with the workers' help
-        if config.environment.factory is not None and (metric := config.environment.score_metric):
-            options.display.say(f"Playing a few episodes, to check that {metric} can rank policies")
+        if metric := config.environment.score_metric:
+            options.display.say(f"Playing the environment, to check that {metric} can rank policies")
         with spare_processes():
             team = check_training_setup(config, gpu_elsewhere=options.address is not None)
             if not probes_later:
