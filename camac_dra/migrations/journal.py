@@ -146,18 +146,14 @@ def from_files(files: Mapping[str, bytes], now: float) -> tuple[Marks, Runs]:
     for stream, envelopes in pending.items():
         if missing := set(range(min(envelopes, default=0), max(envelopes, default=0))) - envelopes.keys():
             settled[stream] = max(missing)  # a gap means a deleted file, which was fully settled
+    by_age = sorted(pending, key=lambda stream: stream[1])  # a `session_name` starts with its creation time
     runs = [
         (*stream, number, 1, pickle.dumps([envelope], 5))
-        for stream, envelopes in sorted(pending.items(), key=_stream_age_key)
-        for number, envelope in sorted(envelopes.items())
+        for stream in by_age
+        for number, envelope in sorted(pending[stream].items())
         if number > settled[stream]
     ]
     return [(*stream, mark) for stream, mark in settled.items()], runs
-
-
-def _stream_age_key(stream: tuple[tuple[str, str], Any]) -> str:
-    """Return a stream's `session_name`, which sorts by age: it starts with its client's creation time."""
-    return stream[0][1]
 
 
 def from_tables(rows: Iterable[tuple[Any, ...]]) -> tuple[Marks, Runs]:

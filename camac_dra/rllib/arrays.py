@@ -28,7 +28,7 @@ from camac_dra.rllib.critics import Inputs, critic_inputs
 from camac_dra.rllib.env_runner import ArrayEnvRunner
 from camac_dra.rllib.episodes import ACTIVE, DISCOUNTS, MASK, TEAM, TRUNCATED, ArrayEpisodes
 from camac_dra.rllib.failures import raise_reported_errors
-from camac_dra.rllib.internals import LazyLogFolder
+from camac_dra.rllib.internals import LazyLogFolder, lock_metrics
 from camac_dra.rllib.learners import with_synchronization
 from camac_dra.rllib.module_parts import NUM_AGENTS
 from camac_dra.rllib.modules import is_centralized, is_fully_connected, is_recurrent
@@ -207,6 +207,7 @@ class _StopsOnErrors(LazyLogFolder):
     def setup(self, config: AlgorithmConfig) -> None:
         ensure_ray()  # RLlib would start one that listens on the network
         super().setup(config)
+        lock_metrics(self)
         raise_reported_errors(algorithm=self)
         try:
             self._check_runners(lambda runner: runner.check())

@@ -3,6 +3,7 @@
 ``tests/rllib/test_internals.py`` checks each against the installed RLlib.
 """
 
+import threading
 import traceback
 from collections.abc import Callable
 from typing import Any
@@ -35,6 +36,11 @@ class LazyLogFolder(Algorithm):
         if self._logdir is None and self.learner_group is not None:
             super()._setup_logdir()
         return self._logdir
+
+
+def lock_metrics(algorithm: Algorithm) -> None:
+    """Let training and a parallel evaluation log at once. RLlib's own lock on their metrics does nothing."""
+    algorithm.metrics._threading_lock = threading.RLock()
 
 
 def custom_connectors(config: AlgorithmConfig) -> list[str]:

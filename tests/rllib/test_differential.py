@@ -36,6 +36,7 @@ from camac_dra.rllib import (
     network_spec,
     save_policies,
 )
+from camac_dra.rllib.internals import lock_metrics
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.logger import warn_once
 from tests.rllib.differential import (
@@ -277,6 +278,8 @@ def remote_runners(setup: Setup) -> Any:
     setup.config.evaluation(evaluation_interval=1, evaluation_num_env_runners=1, evaluation_duration=2)
     setup.config.evaluation(evaluation_parallel_to_training=True)
     algorithm = setup.build()
+    if type(algorithm).__module__.startswith("ray."):
+        lock_metrics(algorithm)  # RLlib's own algorithms can fail when both of their threads log
     first = iterate(algorithm)
     snapshot(algorithm, "new", new_agent_to_module_mapping_fn=setup.against("new"))
     evaluated = algorithm.train()["evaluation"]["env_runners"]["num_module_steps_sampled"]

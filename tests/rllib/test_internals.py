@@ -4,6 +4,7 @@ import ast
 import importlib
 import inspect
 import re
+import threading
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
@@ -122,6 +123,31 @@ def test_episodes_become_a_batch_on_the_learners_device_without_an_update() -> N
     (rows,) = batch.policy_batches.values()
     assert (len(rows), rows[Columns.OBS].device) == (80, learner.device)
     assert all(map(torch.equal, before, module.parameters(), strict=True))
+
+
+@pytest.mark.usefixtures("ray_cluster")
+@pytest.mark.parametrize("name", ["PPOArrays", "APPOArrays"])
+def test_an_evaluation_may_log_while_training_compiles_its_results(name: str) -> None:
+    """With ``evaluation_parallel_to_training``, two threads use the algorithm's metrics."""
+    algorithm = small(name).build_algo()
+    metrics = algorithm.metrics
+    evaluation = threading.Thread(target=metrics.log_value, args=("evaluated", 2.0))
+    metrics.log_value("trained", 1.0)
+    stats = metrics.stats["trained"]
+    reduce = stats.reduce
+
+    def reduce_during_an_evaluation(**options: Any) -> Any:
+        evaluation.start()
+        evaluation.join(0.2)  # enough to log, unless it has to wait for the lock
+        return reduce(**options)
+
+    stats.reduce = reduce_during_an_evaluation
+    try:
+        assert metrics.compile()["trained"] == 1.0
+        evaluation.join(60)
+        assert metrics.peek("evaluated") == 2.0
+    finally:
+        algorithm.stop()
 
 
 def test_synchronous_and_asynchronous_results_are_watched(ray_cluster: Any) -> None:

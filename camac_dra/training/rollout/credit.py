@@ -205,7 +205,7 @@ class RewardCredit:
             return False
         if paid.truncated is not None or paid.terminated[~paid.done].any() or self._accounts.left.any():
             return False
-        return all(map(_is_unanimous, (paid.active, paid.terminated, present)))
+        return all((flags == flags[..., :1]).all() for flags in (paid.active, paid.terminated, present))
 
     def _count_actions(self, paid: Outcomes) -> None:
         is_over = np.logical_or.accumulate(paid.done[::-1])[::-1]  # (T, B) the steps of finished episodes
@@ -378,8 +378,3 @@ def _first_and_last(active: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
 def _rows_of(steps: np.ndarray, agents: np.ndarray) -> tuple[np.ndarray, ...]:
     """Return the index into a column (T, B, N, ...) of the ``steps`` (B, N) of the ``agents`` (B, N) bool."""
     return steps[agents], *np.nonzero(agents)
-
-
-def _is_unanimous(flags: np.ndarray) -> bool:
-    """Return whether ``flags`` (..., N) are the same for all agents."""
-    return bool((flags == flags[..., :1]).all())
