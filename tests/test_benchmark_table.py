@@ -3,11 +3,14 @@
 import argparse
 import importlib
 import json
+import signal
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from camac_dra.config.config_loader import build_config
+from camac_dra.training.algorithm import ArrayAlgorithm
 from tests.test_benchmarks import FOLDER
 
 
@@ -53,3 +56,17 @@ def test_finished_run_is_repeated_only_if_its_settings_change(script, tmp_path, 
     assert script.run_missing(args, tmp_path)["penalty_game"][0]["score"] == -1
     monkeypatch.setitem(script.QUICK, "model.gamma", 0.5)
     assert script.run_missing(args, tmp_path)["penalty_game"][0]["score"] >= 0
+
+
+@pytest.mark.slow
+def test_interrupted_run_leaves_no_result(script, tmp_path, monkeypatch):
+    iterate = ArrayAlgorithm.train
+
+    def iterate_and_terminate(algorithm):
+        signal.raise_signal(signal.SIGTERM)
+        return iterate(algorithm)
+
+    monkeypatch.setattr(ArrayAlgorithm, "train", iterate_and_terminate)
+    with pytest.raises(SystemExit, match="interrupted"):
+        script.run_task("penalty_game", build_config("penalty_game"), True, tmp_path / "result.json")
+    assert list(tmp_path.iterdir()) == []

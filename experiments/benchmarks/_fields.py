@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from _training_runs import positive
+from _training_runs import positive, train_to_the_end
 from rich.console import Console
 
 from camac_dra.cluster.ray_session import quiet_ray
@@ -145,7 +145,7 @@ def train(config: Config) -> tuple[Path, dict[str, Any]]:
     """Train one seed, and return its best checkpoint (chosen on training episodes) and run statistics."""
     with Experiment.start(config) as experiment:
         start = time.process_time()
-        status = experiment.train()
+        status = train_to_the_end(experiment)
         stats = {
             "seed": config.training.seed,
             "status": status.value,

@@ -7,13 +7,13 @@ from typing import Any, Literal
 
 import numpy as np
 import pandas as pd
+from _training_runs import train_to_the_end
 from filelock import FileLock
 
 from camac_dra.apps.carbon.gpu_carbon import demand_by_day, hourly_carbon
 from camac_dra.config.config_loader import build_config
 from camac_dra.config.schema import Config
 from camac_dra.training.experiment import Experiment
-from camac_dra.training.training_loop import Status
 
 DAY = 24
 WEEK = 7 * DAY
@@ -58,8 +58,7 @@ def train(make_config: Callable[[], Config], folder: Path) -> Path:
         if not best.exists():
             config = make_config().with_value("training.output_dir", str(folder))
             with Experiment.start(config) as experiment:
-                if experiment.train() is not Status.COMPLETE:
-                    raise SystemExit(f"{folder}: training was stopped; repeat the command to resume")
+                train_to_the_end(experiment)
                 checkpoint = experiment.best_checkpoint()
             checkpoint.rename(best)
     return best

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from _intervals import with_interval
+from _training_runs import train_to_the_end
 
 from camac_dra.config.config_loader import build_config
 from camac_dra.config.schema import Config
@@ -70,7 +71,7 @@ def measure_advice(config: Config, num_seeds: int) -> tuple[dict[str, int], list
         for length, episodes in EPISODES.items():
             settings = {"training.seed": seed, "training.num_episodes": episodes}
             with Experiment.start(build_config(config, settings)) as experiment:
-                experiment.train()
+                train_to_the_end(experiment)
                 advised[length] += experiment.advice_to_continue() is not None
         runs.append(experiment.run.path)
     return advised, runs
