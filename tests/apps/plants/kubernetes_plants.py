@@ -17,3 +17,8 @@ def decide_until(plant: KubernetesPlant, done: Callable[[], Any]) -> None:
 
 def cpu_quota(team: Team) -> float:
     return cores((team.quota() or {}).get("requests.cpu", "inf"))
+
+
+def await_full_quota(team: Team) -> None:
+    """Wait until one-core pods fill the quota. If it changed meanwhile, Kubernetes could admit too many."""
+    eventually(lambda: team.held() + 1.0 > cpu_quota(team))

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from camac_dra.apps.plants.kubernetes.workloads import count_indexes
-from tests.apps.plants.kubernetes_plants import Start, cpu_quota, decide_until
+from tests.apps.plants.kubernetes_plants import Start, await_full_quota, cpu_quota, decide_until
 from tests.apps.plants.kubernetes_teams import Team, pod_spec
 from tests.real_kubernetes import ControlPlane, eventually
 
@@ -96,6 +96,7 @@ def test_free_capacity_of_a_node_out_of_service_is_not_handed_out(
     plant = start(cpu=capacity)
     decide_until(plant, ads.quota)
     ads.run("replicasets", "web", 1, replicas=20)
+    await_full_quota(ads)
     decide_until(plant, lambda: plant.observe().pending[1].item() == 20.0 and ads.held() == usable - 2.0)
     assert (plant.observe().capacity.item(), cpu_quota(ads)) == (usable, usable - 2.0)
     kubernetes.request("PATCH", NODE, {"spec": {"unschedulable": None, "taints": None}})

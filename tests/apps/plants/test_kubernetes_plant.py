@@ -23,7 +23,7 @@ from camac_dra.models.heuristics import HEURISTICS
 from camac_dra.training.experiment import Experiment
 from camac_dra.utils.errors import PlantError
 from tests.apps.plants.kubernetes_day import POD, Auditor, Event, Findings, kubernetes_day
-from tests.apps.plants.kubernetes_plants import Start, cpu_quota, decide_until
+from tests.apps.plants.kubernetes_plants import Start, await_full_quota, cpu_quota, decide_until
 from tests.apps.plants.kubernetes_teams import ACCOUNT, MANIFEST, SUCCEEDED, Team, cores, pod_spec
 from tests.coordination.small_plants import problem
 from tests.deadlines import shifting
@@ -156,6 +156,7 @@ def test_closing_the_plant_lifts_its_limits_on_jobs(teams: list[Team], start: St
     plant = start(cpu=4.0)
     decide_until(plant, lambda: search.quota() and ads.quota())
     search.run("jobs", "job", 1, parallelism=6, completions=6)
+    await_full_quota(search)
     decide_until(plant, lambda: search.held() == 4.0)
     assert (
         "camac-dra clean"
@@ -239,6 +240,7 @@ def test_demand_of_a_team_is_capped_by_the_teams_own_stricter_quota(
     assert "wants more cpu than its own quota 'theirs' allows" in caplog.text
     decide_until(plant, lambda: search.quota() and ads.quota())
     ads.run("replicasets", "web", 1, replicas=4)
+    await_full_quota(ads)
     decide_until(plant, lambda: (search.held(), ads.held()) == (1.0, 3.0))
     assert not search.try_pod("plain", {}), "the external quota still requires requests"
 
@@ -259,6 +261,36 @@ def test_quota_with_a_wrong_usage_count_is_recounted(teams: list[Team], start: S
         decide_until(plant, lambda: used() == "1")
     plant.close()
     assert search.limits() == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("earlier_usage", ["0", "2"], ids=["created", "ended"])
+def test_pod_that_starts_or_ends_during_a_snapshot_causes_no_recount(
+    teams: list[Team], start: Start, monkeypatch, earlier_usage: str
+) -> None:
+    """A recount while a controller creates pods can make Kubernetes admit them above the quota."""
+
+    def read_earlier(self: api.Api, kind: str, *rest: Any, **kwargs: Any) -> Iterator[Any]:
+        for item in objects(self, kind, *rest, **kwargs):
+            if kind == "resourcequotas" and item["metadata"]["namespace"] == search.name:
+                item["status"]["used"] = {"requests.cpu": earlier_usage}
+            yield item
+
+    search, ads = teams
+    objects = api.Api.objects
+    monkeypatch.setattr(plant_module, "MAX_SNAPSHOT_AGE", math.inf)
+    search.run("replicasets", "web", 1, replicas=1)
+    eventually(search.held)
+    plant = start(cpu=1.0)  # no room is spare, so the quota itself never changes
+    decide_until(plant, lambda: (cpu_quota(search), cpu_quota(ads)) == (1.0, 0.0))
+    eventually(lambda: search.get("resourcequotas/camac-dra")["status"]["used"]["requests.cpu"] == "1")
+    limits = search.get("resourcequotas/camac-dra")["spec"]["hard"]
+    for _ in range(2):
+        with monkeypatch.context() as patched:
+            patched.setattr(api.Api, "objects", read_earlier)
+            plant.measure()
+        plant.actuate(np.array([[1.0], [0.0]]))
+        assert search.get("resourcequotas/camac-dra")["spec"]["hard"] == limits
 
 
 @pytest.mark.slow

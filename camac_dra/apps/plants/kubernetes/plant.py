@@ -70,7 +70,8 @@ class KubernetesPlant(MeasuredPlant):
         self._api = Api(url)
         self._writer = QuotaWriter(self._api, self._resources)
         self._warnings = checks.ClusterWarnings(self._api.url, self._resources, config.capacities)
-        self._history = QuotaHistory((len(self._names), len(self._resources.names)), self._pod_version)
+        shape = (len(self._names), len(self._resources.names))
+        self._history = QuotaHistory(shape, lambda: int(self._api.version("pods")))
         self._guard: Guard | None = None
         self._lock = threading.Lock()  # `close` may be called from another thread
         self._closed = threading.Event()
@@ -80,7 +81,7 @@ class KubernetesPlant(MeasuredPlant):
         self._snapshot_time = -math.inf
         self._bare: dict[str, tuple[float, np.ndarray]] = {}  # by namespace; outlives the pod itself
         self._replaceable = {"", self._writer.run}  # the runs whose quotas this one may overwrite
-        self._miscounted: dict[str, dict[str, str]] = {}  # by namespace: the usage that its quota overcounted
+        self._overcounts: dict[str, dict[str, str]] = {}  # by namespace: the usage that its quota overcounted
         self._pending: dict[str, float] = {}  # by namespace: when its quota was first seen pending
         self._woken: dict[str, float] = {}  # by path: when each waiting controller was last woken
         with contextlib.ExitStack() as on_failure:
@@ -235,12 +236,13 @@ class KubernetesPlant(MeasuredPlant):
 
     def _lower_quotas(self, namespaces: list[Namespace], targets: np.ndarray) -> None:
         """Make the changes that admit no further pod: create, lower, take over or recount a quota."""
+        miscounted = self._find_miscounts(namespaces)
 
         def write(row: int) -> None:
             namespace = namespaces[row]
-            before = self._hard(namespaces[row], "spec")
+            before = self._hard(namespace, "spec")
             lower = np.minimum(targets[row], before)
-            recount = self._needs_recount(namespace)
+            recount = namespace.name in miscounted
             if recount or (lower != before).any() or namespace.quota.run != self._writer.run:
                 self._set_or_skip(namespace, lower, recount)
 
@@ -305,9 +307,7 @@ class KubernetesPlant(MeasuredPlant):
         """Have each quota recounted whose usage misses a pod that was created while the quota changed."""
         self._count_pods(namespaces)
         self._read_quotas(namespaces)
-        undercounted = [
-            namespace for namespace in namespaces if namespace.quota and self._undercounts(namespace)
-        ]
+        undercounted = [namespace for namespace in namespaces if self._undercounts(namespace)]
         self._write(
             lambda namespace: self._writer.set_quota(namespace, self._hard(namespace, "spec"), recount=True),
             undercounted,
@@ -365,9 +365,6 @@ class KubernetesPlant(MeasuredPlant):
         with self._api.parsing_responses():
             self._history.record(np.array([self._resources.highest_hard(quota) for quota in quotas]))
 
-    def _pod_version(self) -> int:
-        return int(self._api.version("pods"))
-
     def _count_pods(self, namespaces: list[Namespace]) -> None:
         held = {namespace.name: np.zeros_like(namespace.held) for namespace in namespaces}
         for pod in self._api.objects("pods", UNFINISHED):
@@ -397,20 +394,22 @@ class KubernetesPlant(MeasuredPlant):
         return np.minimum(np.maximum(namespace.held, used) + (hard - used).clip(0.0), UNLIMITED)
 
     def _undercounts(self, namespace: Namespace) -> bool:
-        return not self._is_pending(namespace) and bool(
-            (self._recorded_usage(namespace) * ROUNDING < namespace.held).any()
-        )
+        is_too_low = bool((self._recorded_usage(namespace) * ROUNDING < namespace.held).any())
+        return is_too_low and bool(namespace.quota) and not self._is_pending(namespace)
 
-    def _needs_recount(self, namespace: Namespace) -> bool:
-        """Return whether a quota's recorded usage is wrong, which Kubernetes takes minutes to notice.
+    def _find_miscounts(self, namespaces: list[Namespace]) -> set[str]:
+        """Return the namespaces whose recorded usage is wrong, which Kubernetes takes minutes to notice.
 
         An overcount must be seen twice in a row, because a brief one is common while pods are created.
+        A quota that has changed since the snapshot does not count, because its pods are starting or ending.
         """
-        seen_before = self._miscounted.pop(namespace.name, None)
-        if not namespace.quota:
-            return False
-        if (self._recorded_usage(namespace) > namespace.held * ROUNDING).any():
-            self._miscounted[namespace.name] = namespace.quota.used
-            if namespace.quota.used == seen_before:
-                return True
-        return self._undercounts(namespace)
+        earlier = self._overcounts
+        self._overcounts = {
+            namespace.name: namespace.quota.used
+            for namespace in namespaces
+            if (self._recorded_usage(namespace) > namespace.held * ROUNDING).any()
+        }
+        repeated = {name for name, used in self._overcounts.items() if used == earlier.get(name)}
+        suspects = [each for each in namespaces if each.name in repeated or self._undercounts(each)]
+        quotas = read_managed_quotas(self._api) if suspects else {}
+        return {namespace.name for namespace in suspects if quotas[namespace.name] == namespace.quota}
