@@ -10,6 +10,7 @@ from typing import Any
 import numpy as np
 import pytest
 import torch
+import yaml
 
 from camac_dra.config.config_loader import build_config
 from camac_dra.config.schema import Config
@@ -480,6 +481,8 @@ def test_resumed_run_matches_an_uninterrupted_run(tmp_path: Path) -> None:
     status, resumed = resume(stopped)
     assert status is Status.COMPLETE
     assert_same_training(whole, resumed)
+    problems = [yaml.safe_load((run / "config.yaml").read_text())["environment"] for run in (whole, resumed)]
+    assert problems[0] == problems[1]
 
 
 @pytest.mark.slow

@@ -285,7 +285,7 @@ class EnvironmentConfig(ThirdPartyProblem):
     def derived_defaults(self) -> dict[str, Any]:
         """Return the defaults that follow from the scenario and from other settings, by name."""
         defaults = self.dynamics.scenario_defaults() if self.factory is None else {}
-        if self.agent_names is not None:
+        if self.agent_names is not None and self.factory is None:
             defaults["num_agents"] = len(self.agent_names)
         if self.claims is not None:
             defaults["resource_limits"] = {}
