@@ -265,6 +265,7 @@ class Experiment(AbstractContextManager["Experiment"]):
             source = find_checkpoint(path, prefer_best=False)
             checkpoint = read_checkpoint(source)
             config = _resumed_config(source, checkpoint, overrides, options.trust)
+            options.display.say(f"Resuming from {source}")
             config = task_for(config, probe=False).resumed_with(checkpoint.team)
             outputs = OutputWatch(config)
             current = check_training_setup(config, checkpoint.team, gpu_elsewhere=options.address is not None)
@@ -353,8 +354,7 @@ class Experiment(AbstractContextManager["Experiment"]):
         """
         options = options or SessionOptions()
         run_dir = Path(persistent_output_path(config.training.output_dir)) / str(config.training.name)
-        if checkpoints := checkpoints_in(run_dir / FOLDER):
-            options.display.say(f"Resuming from {checkpoints[-1]}")
+        if checkpoints_in(run_dir / FOLDER):
             return cls.resume(run_dir, overrides, replace(options, trust=config), same_command=True)
         files = (path.relative_to(run_dir) for path in run_dir.rglob("*") if path.is_file())
         names = [str(file) for file in files if not any(part.startswith(".") for part in file.parts)]
