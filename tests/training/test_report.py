@@ -118,7 +118,7 @@ def test_page_reports_a_tie_with_a_simple_rule() -> None:
 @pytest.mark.parametrize(
     ("earned", "heading"),
     [
-        ([1.0, 5.0, 9.0, 9.1], "30 training episodes were enough"),
+        ([1.0, 5.0, 9.0, 9.1], "Most of the improvement came in the first 30 episodes"),
         ([1.0, 3.0, 5.0, 9.0], "The last evaluation scored highest"),
         ([5.0, 4.0, 3.0, 2.0], "Further training did not improve the agents"),
     ],

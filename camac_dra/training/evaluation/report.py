@@ -58,16 +58,16 @@ def _learning_sections(scores: Sequence[tuple[int, float]], config: Config) -> I
         return
     episodes, values = np.array(scores, np.float64).T
     gained = np.maximum.accumulate(values) - values[0]
-    enough = int(np.argmax(gained >= _CONVERGED_SHARE * gained[-1]))
+    converged = int(np.argmax(gained >= _CONVERGED_SHARE * gained[-1]))
     if gained[-1] <= 0.0:
         heading = "Further training did not improve the agents"
         text = "No evaluation was better than the first."
-    elif enough == len(scores) - 1:
+    elif converged == len(scores) - 1:
         heading = "The last evaluation scored highest"
         text = "Longer training (training.num_episodes) may improve the agents."
     else:
-        heading = f"{episodes[enough]:,.0f} training episodes were enough"
-        text = f"Training ran for {episodes[-1]:,.0f} episodes, but the extra episodes barely helped."
+        heading = f"Most of the improvement came in the first {episodes[converged]:,.0f} episodes"
+        text = f"The last evaluation was after {episodes[-1]:,.0f} episodes."
     axis = task_for(config, probe=False).score_axis() or _SCORE
     caption = f"Validation {axis.key} by number of training episodes; {axis.direction}."
     line = Line(axis.key, values / axis.factor, episodes)
