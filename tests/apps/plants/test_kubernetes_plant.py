@@ -294,6 +294,21 @@ def test_pod_that_starts_or_ends_during_a_snapshot_causes_no_recount(
 
 
 @pytest.mark.slow
+def test_pod_created_after_a_snapshot_does_not_hide_an_undercount(
+    teams: list[Team], start: Start, monkeypatch
+) -> None:
+    search, ads = teams
+    monkeypatch.setattr(plant_module, "MAX_SNAPSHOT_AGE", math.inf)
+    search.run("replicasets", "web", 1, replicas=1)
+    eventually(search.held)
+    plant = start(cpu=1.0)
+    decide_until(plant, lambda: (cpu_quota(search), cpu_quota(ads)) == (1.0, 0.0))
+    eventually(lambda: search.reset_quota_usage() and plant.measure() and search.try_pod("new", 1))
+    plant.actuate(np.array([[1.0], [0.0]]))
+    assert quotas.RECOUNT in search.get("resourcequotas/camac-dra")["spec"]["hard"]
+
+
+@pytest.mark.slow
 def test_plant_waits_for_a_correct_usage_count_before_prompting_controllers_to_retry(
     teams: list[Team], start: Start, monkeypatch
 ) -> None:

@@ -81,7 +81,7 @@ class KubernetesPlant(MeasuredPlant):
         self._snapshot_time = -math.inf
         self._bare: dict[str, tuple[float, np.ndarray]] = {}  # by namespace; outlives the pod itself
         self._replaceable = {"", self._writer.run}  # the runs whose quotas this one may overwrite
-        self._overcounts: dict[str, dict[str, str]] = {}  # by namespace: the usage that its quota overcounted
+        self._overcounted: dict[str, dict[str, str]] = {}  # by namespace: its quota's recorded usage
         self._pending: dict[str, float] = {}  # by namespace: when its quota was first seen pending
         self._woken: dict[str, float] = {}  # by path: when each waiting controller was last woken
         with contextlib.ExitStack() as on_failure:
@@ -333,9 +333,7 @@ class KubernetesPlant(MeasuredPlant):
 
         with self._lock:
             if self._closed.is_set():
-                raise PlantError(
-                    "the plant is closed, so it can no longer make changes to the Kubernetes cluster"
-                )
+                raise PlantError("the plant is closed, so it can no longer change the Kubernetes cluster")
             if self._guard is None:
                 self._guard = Guard(clean, self._api.target, self._names, self._writer.run)
                 in_thread(partial(lease.keep_lease, self._api, self._names, self._writer.run, self._closed))
@@ -397,19 +395,22 @@ class KubernetesPlant(MeasuredPlant):
         is_too_low = bool((self._recorded_usage(namespace) * ROUNDING < namespace.held).any())
         return is_too_low and bool(namespace.quota) and not self._is_pending(namespace)
 
+    def _overcounts(self, namespace: Namespace) -> bool:
+        return bool((self._recorded_usage(namespace) > namespace.held * ROUNDING).any())
+
     def _find_miscounts(self, namespaces: list[Namespace]) -> set[str]:
         """Return the namespaces whose recorded usage is wrong, which Kubernetes takes minutes to notice.
 
         An overcount must be seen twice in a row, because a brief one is common while pods are created.
-        A quota that has changed since the snapshot does not count, because its pods are starting or ending.
         """
-        earlier = self._overcounts
-        self._overcounts = {
-            namespace.name: namespace.quota.used
-            for namespace in namespaces
-            if (self._recorded_usage(namespace) > namespace.held * ROUNDING).any()
-        }
-        repeated = {name for name, used in self._overcounts.items() if used == earlier.get(name)}
-        suspects = [each for each in namespaces if each.name in repeated or self._undercounts(each)]
-        quotas = read_managed_quotas(self._api) if suspects else {}
-        return {namespace.name for namespace in suspects if quotas[namespace.name] == namespace.quota}
+        earlier = self._overcounted
+        self._overcounted = {each.name: each.quota.used for each in namespaces if self._overcounts(each)}
+        repeated = {name for name, used in self._overcounted.items() if used == earlier.get(name)}
+        too_high = [namespace for namespace in namespaces if namespace.name in repeated]
+        too_low = [namespace for namespace in namespaces if self._undercounts(namespace)]
+        if too_high or too_low:
+            # A pod may have started or ended between the snapshot's reads, so repeat them in the other order.
+            self._count_pods(namespaces)
+            self._read_quotas(namespaces)
+        confirmed = [*filter(self._overcounts, too_high), *filter(self._undercounts, too_low)]
+        return {namespace.name for namespace in confirmed}
