@@ -100,7 +100,8 @@ def test_every_algorithm_goes_on_as_if_it_had_not_stopped(name: str, root: Path,
     assert metrics_of(whole)["curves"]["iteration"] == list(range(1, 13))
     assert_same_training(whole, cut)
     again = ["Playing the last 4 iterations again, to learn from them"]
-    assert display.said[:-1] == (again if name == "market" else [])
+    assert display.said[0] == f"Resuming from {cut / 'checkpoints' / 'iteration_000006'}"
+    assert display.said[1:-1] == (again if name == "market" else [])
 
 
 @pytest.mark.slow
@@ -160,7 +161,7 @@ def test_a_market_without_its_last_episodes_goes_on_and_says_so(tiny: Any) -> No
     display = SignalAfter(0)
     with Experiment.resume(run, options=SessionOptions(display)) as experiment:
         assert experiment.train() is Status.COMPLETE
-    assert "The last episodes are not in the checkpoint: at first, it learns from the new" in display.said[0]
+    assert "The last episodes are not in the checkpoint: at first, it learns from the new" in display.said[1]
 
 
 def test_the_handlers_of_signals_are_put_back(tiny: Any) -> None:
