@@ -1,8 +1,8 @@
 """Install the build of torch that suits this machine. Run this before ``pip install -r requirements.txt``.
 
 On Linux, PyPI's torch needs an NVIDIA driver for CUDA 13. With an older driver or none, this script installs
-a CUDA 12 or CPU build instead, from pip's configured sources or else from PyTorch's index. pip then keeps
-that build, and installs its dependencies.
+the CPU build instead, from pip's configured sources or else from PyTorch's index. pip then keeps that build,
+and installs its dependencies.
 """
 
 # Only the standard library: nothing else is installed yet.
@@ -20,10 +20,10 @@ REQUIREMENTS = Path(__file__).with_name("requirements.txt")
 CPU_INDEX = "https://download.pytorch.org/whl/cpu"
 FAIL_FAST = ("--retries", "0", "--timeout", "10")  # a firewall may drop packets silently
 CUDA_SIZE = "about 4 GB more disk space than a CPU build"
-# These go with the locked version of torch. A build runs under any driver for its major version of CUDA.
+# The locked version of torch has builds only for this major version of CUDA.
 DEFAULT_CUDA = 13
-OLDER_BUILDS = {12: "cu126"}
 FIRST_DRIVERS = {13: 580, 12: 525}  # by major version of CUDA
+LAST_CUDA_12_BUILD = "torch==2.14.1 --index-url https://download.pytorch.org/whl/cu126"
 
 
 def locked_version() -> str:
@@ -32,7 +32,7 @@ def locked_version() -> str:
 
 
 def installed_version() -> str | None:
-    """Return the installed version of torch with its build, such as ``2.13.0+cpu``, or None."""
+    """Return the installed version of torch with its build, such as ``2.16.0+cpu``, or None."""
     try:
         return importlib.metadata.version("torch")
     except importlib.metadata.PackageNotFoundError:
@@ -76,16 +76,11 @@ def install(requirement: str, *source: str) -> str | None:
     return None
 
 
-def install_from_any(requirement: str, index: str) -> str | None:
-    """Install a wheel from pip's configured sources or else from ``index``, or return pip's error."""
-    return install(requirement) and install(requirement, "--index-url", index, *FAIL_FAST)
-
-
 def install_cpu_build(version: str, index: str) -> None:
     """Install the CPU build from the first source that has it, or warn about the default build's size."""
     requirement = f"torch=={version}+cpu"
     print(f"Installing the CPU build of torch {version}", flush=True)
-    error = install_from_any(requirement, index)
+    error = install(requirement) and install(requirement, "--index-url", index, *FAIL_FAST)
     if error is None:
         return
     print(
@@ -107,15 +102,16 @@ def install_gpu_build(version: str) -> None:
         )
 
 
-def install_older_gpu_build(version: str, cuda: int, cpu_index: str) -> str | None:
-    """Install the build for a driver that is too old for the default one, or return why that failed."""
-    if cuda not in OLDER_BUILDS:
-        return f"torch {version} has no build for it"
-    requirement = f"torch=={version}+{OLDER_BUILDS[cuda]}"
-    index = f"{cpu_index.rstrip('/').removesuffix('/cpu')}/{OLDER_BUILDS[cuda]}"
-    print(f"Installing {requirement} for this machine's NVIDIA driver; it needs {CUDA_SIZE}", flush=True)
-    error = install_from_any(requirement, index)
-    return error and f"{requirement} could not be downloaded from {index} ({error})"
+def describe_old_driver(version: str, cuda: int) -> str:
+    """Return the ways to use the GPU with a driver that supports only this major version of ``cuda``."""
+    advice = (
+        f"The NVIDIA driver is too old for CUDA {DEFAULT_CUDA}, which torch {version} needs. To use the GPU, "
+        f"update the driver to version {FIRST_DRIVERS[DEFAULT_CUDA]} or later, and install with --build gpu "
+        "(TORCH_BUILD=gpu with make)"
+    )
+    if cuda == 12:
+        advice += f". To keep the driver, run `pip install {LAST_CUDA_12_BUILD}`, and then `pip install .`"
+    return advice
 
 
 def install_linux_build(version: str, build: str, cpu_index: str) -> None:
@@ -125,15 +121,10 @@ def install_linux_build(version: str, build: str, cpu_index: str) -> None:
         install_cpu_build(version, cpu_index)
     elif cuda is None or cuda >= DEFAULT_CUDA:
         install_gpu_build(version)
-    elif problem := install_older_gpu_build(version, cuda, cpu_index):
-        note = (
-            f"The NVIDIA driver is too old for CUDA {DEFAULT_CUDA}, and {problem}. To use the GPU, update "
-            f"the driver to version {FIRST_DRIVERS[DEFAULT_CUDA]} or later, and install with --build gpu "
-            "(TORCH_BUILD=gpu with make)"
-        )
-        if build == "gpu":
-            sys.exit(note)
-        print(note, file=sys.stderr)
+    elif build == "gpu":
+        sys.exit(describe_old_driver(version, cuda))
+    else:
+        print(describe_old_driver(version, cuda), file=sys.stderr)
         install_cpu_build(version, cpu_index)
 
 
@@ -166,7 +157,7 @@ def parse_arguments(arguments: list[str] | None) -> argparse.Namespace:
         "--cpu-index",
         default=CPU_INDEX,
         metavar="URL",
-        help=f"Use this mirror instead of {CPU_INDEX}. Other builds are looked for beside it.",
+        help=f"Use this mirror instead of {CPU_INDEX}.",
     )
     return parser.parse_args(arguments)
 

@@ -164,7 +164,7 @@ def test_a_missing_gpu_build_is_an_error(machine):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("build", ["auto", "cpu", "gpu"])
-@pytest.mark.parametrize("version", [DEFAULT, f"{DEFAULT}+cu126", "2.9.0+rocm6.4"])
+@pytest.mark.parametrize("version", [DEFAULT, f"{DEFAULT}+cu130", "2.9.0+rocm6.4"])
 def test_an_installed_gpu_build_is_never_replaced(machine, version, build, capsys):
     machine.preinstall(version)
     machine.install_torch("--build", build)
@@ -224,28 +224,19 @@ def test_the_driver_is_read_from_libcuda_or_nvidia_smi(libcuda, nvidia_smi, expe
     assert install_torch.driver_cuda_version() == expected
 
 
-@pytest.mark.parametrize(
-    ("cuda", "offered", "expected"),
-    [(12, ["cpu", "cu126"], "cu126"), (12, ["cpu"], "cpu"), (11, ["cpu", "cu126"], "cpu")],
-)
-def test_an_older_driver_gets_its_build_or_the_cpu_with_a_note(cuda, offered, expected, monkeypatch, capsys):
-    wheels = {(f"torch=={DEFAULT}+{tag}", f"https://download.pytorch.org/whl/{tag}"): tag for tag in offered}
+@pytest.mark.parametrize("cuda", [11, 12])
+def test_an_older_driver_gets_the_cpu_build_and_the_ways_to_its_gpu(cuda, monkeypatch, capsys):
     installed = []
-
-    def install(requirement, option=None, index=None, *others):
-        if (requirement, index) not in wheels:
-            return "no such wheel"
-        return installed.append(wheels[requirement, index])
-
-    monkeypatch.setattr(install_torch, "install", install)
+    monkeypatch.setattr(install_torch, "install", installed.append)
     monkeypatch.setattr(install_torch, "installed_version", lambda: None)
     monkeypatch.setattr(install_torch, "driver_cuda_version", lambda: cuda)
     install_torch.main([])
-    assert installed == [expected]
-    assert ("580" in capsys.readouterr().err) == (expected == "cpu")
-    if expected == "cpu":
-        with pytest.raises(SystemExit, match="580"):
-            install_torch.main(["--build", "gpu"])
+    assert installed == [f"torch=={CPU}"]
+    note = capsys.readouterr().err
+    assert "580" in note
+    assert ("whl/cu126" in note) == (cuda == 12)
+    with pytest.raises(SystemExit, match="580"):
+        install_torch.main(["--build", "gpu"])
 
 
 @pytest.mark.slow

@@ -175,7 +175,7 @@ def test_metadata_declares_the_version_extras_license_and_python_range(
 
 
 def test_torch_is_pinned_without_a_build_suffix(root: Path) -> None:
-    assert "torch==2.13.0" in (root / "requirements.txt").read_text().splitlines()
+    assert "torch==2.16.0" in (root / "requirements.txt").read_text().splitlines()
 
 
 def test_package_includes_the_py_typed_marker(root: Path) -> None:

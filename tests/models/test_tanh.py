@@ -38,9 +38,10 @@ USES = {
     "forward mode": forward_mode,
     "vmap": lambda f: vmap(f, in_dims=2)(X.permute(1, 2, 0)),
     "export": lambda f: torch.export.export(f, (torch.zeros_like(X),)).module()(X),
-    "trace": lambda f: torch.jit.trace(f, torch.zeros_like(X))(X),
-    "script": lambda f: torch.jit.script(f)(X),
 }
+if hasattr(torch.jit, "script"):  # the supported versions of torch that still have TorchScript
+    USES["trace"] = lambda f: torch.jit.trace(f, torch.zeros_like(X))(X)
+    USES["script"] = lambda f: torch.jit.script(f)(X)
 
 
 @pytest.mark.slow
