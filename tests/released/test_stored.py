@@ -8,6 +8,8 @@ import pytest
 
 from tests.released.opening import WAYS
 
+pytestmark = pytest.mark.filterwarnings("ignore:.*Overriding environment rllib-multi-agent-env")
+
 RUNS_ON_RAY = (
     "rllib",
     "rllib_third_party",
@@ -16,6 +18,9 @@ RUNS_ON_RAY = (
     "order_book",
     "talking_shop",
     "two_workers",
+    "rllib_dqn",
+    "rllib_recurrent",
+    "rllib_gauges",
 )
 
 
