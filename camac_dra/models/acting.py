@@ -14,6 +14,7 @@ from camac_dra.config.schema.algorithms import spec_for
 from camac_dra.config.schema.model import ACTION_MODES, MOST_LIKELY, SAMPLED
 from camac_dra.config.validation import shown
 from camac_dra.environment.agreement import Agreement
+from camac_dra.environment.finite import FLOAT32_MAX
 from camac_dra.environment.third_party.hearing import Hearing
 from camac_dra.environment.third_party.masks import MASK
 from camac_dra.models.actor import Actor
@@ -260,8 +261,6 @@ class JointPolicy:
         Raises:
             ModelError: an output is NaN, the number of agents is wrong, or required masks are missing.
         """
-        mode = self.action_mode if action_mode is None else self._validate_mode(action_mode)
-        self._stop_training()
         indices = None if agents is None else np.asarray(agents, int)
         if self.team is None:
             observations = np.asarray(observations, np.float32)
@@ -279,9 +278,22 @@ class JointPolicy:
                 observations = self.team.features(observations, indices)
             else:
                 observations = rows_of_team(self.team, observations, indices, present, senders)
-        rows = torch.from_numpy(np.ascontiguousarray(observations)).to(self.actors[0].device)
         with self.only_for(present):
-            return self.choose(self._head_inputs(rows, indices).cpu(), indices, masks, mode)
+            return self.actions_for_inputs(observations, indices, masks, action_mode)
+
+    @torch.no_grad()
+    def actions_for_inputs(
+        self,
+        inputs: np.ndarray,
+        agents: np.ndarray | None = None,
+        masks: np.ndarray | None = None,
+        action_mode: str | None = None,
+    ) -> np.ndarray:
+        """Select actions like `actions`, but from the networks' inputs (B, n, *shape), unchecked."""
+        mode = self.action_mode if action_mode is None else self._validate_mode(action_mode)
+        self._stop_training()
+        rows = torch.from_numpy(np.ascontiguousarray(inputs)).to(self.actors[0].device)
+        return self.choose(self._head_inputs(rows, agents).cpu(), agents, masks, mode)
 
     def choose(
         self, inputs: torch.Tensor, agents: np.ndarray | None, masks: np.ndarray | None, action_mode: str
@@ -538,15 +550,15 @@ class JointPolicy:
             return False
 
     def _check_flat(self, observation: Any, agent_id: Hashable | None) -> np.ndarray:
-        """Return an observation as float32; raise `ModelError` if it has the wrong shape or is not finite."""
+        """Return an observation as float64; raise `ModelError` if it has the wrong shape or is not finite."""
         if not self._is_flat(observation):
             got = observation.shape if isinstance(observation, np.ndarray) else shown(observation)
             needs_agent_id = agent_id is None and self.team is not None and self.team.own_spaces is not None
             hint = ". To use an agent-specific observation space, pass agent_id" * needs_agent_id
             raise ModelError(f"observation must have shape {self._observation_shape}, got {got}{hint}")
-        row = np.asarray(observation, np.float32)
+        row = np.asarray(observation, np.float64)
         suffix = "" if agent_id is None else f" of {agent_id!r}"
-        check_each(f"observation{suffix}", row, np.isfinite(row), "finite", ModelError)
+        check_each(f"observation{suffix}", row, np.abs(row) <= FLOAT32_MAX, "finite", ModelError)
         return row
 
     @property
@@ -557,8 +569,9 @@ class JointPolicy:
         agent_names = team.agent_ids
         if agent_id is not None and str(agent_id) in team.indices:
             return team.indices[str(agent_id)]
+        has_kinds = team.kinds is not None and team.kinds.tells_agents_apart
         is_unambiguous = len(agent_names) == 1 or not (
-            self.actors[0].memory_size or team.num_ids or team.neighbours
+            self.actors[0].memory_size or team.num_ids or team.neighbours or has_kinds
         )
         if agent_id is None and len(self.actors) == 1 and is_unambiguous:
             return 0
@@ -582,8 +595,8 @@ class JointPolicy:
         masks = getattr(env, "action_masks", None)
         if self.memory is not None:
             self.forget(self.restarting(env))
-        observations = env.observations
         team = self.team
+        observations = env.observations if team is None else team.observations_in(env)
         if team is not None and team.neighbours is not None and not team.is_converted(observations):
             self._hearing = hearing = self._hearing or Hearing(team.neighbours, team.channel)
             observations = hearing.rows(team.features(observations), hearing.links_in(env))

@@ -48,7 +48,7 @@ class AgentSpaces:
         return cls(agent_ids, descriptions)
 
     def read(self, index: int, observation: Any) -> tuple[np.ndarray, np.ndarray | None]:
-        """Convert an agent's observation to (network input, action mask).
+        """Convert an agent's observation to (observation in the common space, unrounded; action mask).
 
         The action mask is None if actions are continuous.
 
@@ -56,7 +56,7 @@ class AgentSpaces:
             ModelError: the observation is not in the agent's space or is not finite.
         """
         common = self._common
-        row = np.zeros(common.observation.shape, common.observation.dtype)
+        row = np.zeros(common.observation.shape, common.exact_dtype)
         try:
             common.write(row, index, observation)
             return row, None if common.masks is None else common.mask_of(index, observation, None)

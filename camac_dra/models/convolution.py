@@ -19,6 +19,8 @@ class PictureEncoder(nn.Module):
     through. The picture may be uint8, and must have passed through `Picture.scale_down`.
     """
 
+    ranges: torch.Tensor
+
     def __init__(
         self, picture: Picture, input_size: int, generator: torch.Generator | None, count: int = 1
     ) -> None:
@@ -26,6 +28,9 @@ class PictureEncoder(nn.Module):
         super().__init__()
         self.picture = picture
         self.count = count
+        if picture.ranges is not None:
+            ranges = torch.tensor(picture.ranges).t()[..., None, None]  # (2, channels, 1, 1)
+            self.register_buffer("ranges", ranges, persistent=False)
         self.output_size = input_size + count * (PICTURE_FEATURES - picture.size)
         if min(picture.resolution) >= _MIN_SIDE_FOR_STRIDES:
             first = nn.Conv2d(picture.channels, 16, 8, stride=4, padding=_padding(picture))
@@ -47,8 +52,12 @@ class PictureEncoder(nn.Module):
         """Map (..., input_size), uint8 or float32, to (..., output_size) float32."""
         picture = self.picture
         rows = x.reshape(-1, x.shape[-1] // self.count)
-        pixels = rows[:, : picture.size].detach().to(torch.float32, copy=True).div_(picture.scale)
-        features = self.convolutions(picture.to_channels_first(pixels, picture.resolution))
+        pixels = rows[:, : picture.size].detach().to(torch.float32, copy=True)
+        pixels = picture.to_channels_first(pixels, picture.resolution)
+        if picture.ranges is None:
+            features = self.convolutions(pixels.div_(picture.scale))
+        else:
+            features = self.convolutions(pixels.sub_(self.ranges[0]).div_(self.ranges[1]))
         encoded = torch.cat([self.norm(self.projection(features)), rows[:, picture.size :].float()], dim=1)
         return encoded.reshape(*x.shape[:-1], self.output_size)
 

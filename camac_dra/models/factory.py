@@ -75,6 +75,8 @@ def make_actor(config: Config, team: PolicyMapping, generator: Generator = None)
     shape = input_shape(config.model, team)
     torso, output = _build_policy_layers(config.model, team, head, generator)
     scaler = _build_scaler(config, shape) if team.picture is None else None  # the encoder scales pictures
+    if scaler is not None:
+        scaler.separate_kinds(team.kind_columns)
     actor = Actor(head, shape, torso, output, scaler)
     audience = getattr(actor.make_decider(), "audience", None) if has_network_class(config.model) else None
     if audience == "everyone" and not has_boards(config.model):

@@ -86,7 +86,7 @@ def rows_of_agent(
         named = sender_indices(as_text, index, team.indices, "senders", ModelError)
         slots = (named + [-1] * len(slots))[: len(slots)]
     agents = np.array([index, *slots])
-    rows = np.zeros((1, len(agents), row.size), np.float32)
+    rows = np.zeros((1, len(agents), row.size))
     rows[0, 0] = row.ravel()
     heard = np.full((1, 1, len(slots)), -1)
     for slot, other in enumerate(slots):

@@ -9,13 +9,15 @@ moments do not depend on the order in which the environment runners deliver thei
 """
 
 import copy
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from typing import Any, cast
 
 import numpy as np
 import torch
 from torch import nn
 
+from camac_dra.models.kind_scaling import KindColumns, KindScaling, readable_scaling
 from camac_dra.utils.errors import TrainingDivergedError
 
 # Relative to the mean. A smaller standard deviation is float32's rounding error.
@@ -89,10 +91,16 @@ class RunningMoments:
         errors, the result for a constant feature is 1. If the feature is so large that its rounding errors
         exceed 1, the result is the absolute value of its mean instead.
         """
-        deviation = np.sqrt(self.squares / max(self.count, 1.0))
+        deviation = self.variation
         size = np.abs(self.mean)
-        constant = deviation < np.maximum(ROUNDING_TOLERANCE * size, _MIN_STD)
-        return np.where(constant, np.where(size > _MAX_EXACT, size, 1.0), deviation)
+        return np.where(deviation == 0.0, np.where(size > _MAX_EXACT, size, 1.0), deviation)
+
+    @property
+    def variation(self) -> np.ndarray:
+        """The standard deviation (F,) of each feature, or 0 if it is only a rounding error."""
+        deviation = np.sqrt(self.squares / max(self.count, 1.0))
+        is_constant = deviation < np.maximum(ROUNDING_TOLERANCE * np.abs(self.mean), _MIN_STD)
+        return np.where(is_constant, 0.0, deviation)
 
     def check_finite(self, name: str) -> None:
         """Raise ``TrainingDivergedError`` about ``name`` unless mean and deviation are finite as float32."""
@@ -118,9 +126,25 @@ class ObservationScaler(nn.Module):
         self.register_buffer("mean", torch.zeros(size))  # (F,)
         self.register_buffer("scale", torch.ones(size))  # (F,) one over the standard deviation
 
+    @property
+    def kinds(self) -> KindScaling | None:
+        """The scaling of each kind of agent, or None if all observations are scaled alike."""
+        return cast("KindScaling | None", self._modules.get("by_kind"))
+
+    def separate_kinds(self, columns: KindColumns | None) -> None:
+        """Scale each kind of agent by its own moments too, if inputs have ``columns`` that tell it."""
+        if columns is not None and self.kinds is None:
+            self.by_kind = KindScaling(len(self.mean), columns).to(self.mean.device)
+
+    def standardized(self, x: torch.Tensor) -> torch.Tensor:
+        """Return features (..., F) centred and scaled, in a new tensor."""
+        if (kinds := self.kinds) is not None:
+            return kinds(x, self.mean, self.scale)
+        return (x - self.mean).mul_(self.scale)
+
     def features(self, x: torch.Tensor) -> torch.Tensor:
         """Normalise and clip features (..., F)."""
-        return (x - self.mean).mul_(self.scale).clamp_(-self.clip, self.clip)
+        return self.standardized(x).clamp_(-self.clip, self.clip)
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
         """Normalise and clip observations (..., F)."""
@@ -135,27 +159,42 @@ class ObservationScaler(nn.Module):
         return RunningMoments.from_pretrained(self.mean, 1.0 / self.scale)
 
     @torch.no_grad()
-    def set_moments(self, moments: RunningMoments) -> None:
-        """Normalise with ``moments`` from now on.
+    def set_moments(self, moments: RunningMoments, by_kind: Sequence[RunningMoments] = ()) -> None:
+        """Normalise with ``moments`` from now on. Each kind with samples in ``by_kind`` is kept readable.
 
         Raises:
             TrainingDivergedError: the moments are not finite.
         """
-        moments.check_finite("observations")
-        self.mean.copy_(torch.from_numpy(moments.mean))
-        self.scale.copy_(torch.from_numpy(1.0 / moments.std))
+        for mean, scale, _, new_mean, new_scale in self._fitted(moments, by_kind):
+            mean.copy_(new_mean)
+            scale.copy_(new_scale)
 
     @torch.no_grad()
-    def refit_clipped(self, moments: RunningMoments) -> None:
+    def refit_clipped(self, moments: RunningMoments, by_kind: Sequence[RunningMoments] = ()) -> None:
         """Like `set_moments`, but only for features that reach the clip within a standard deviation."""
         if not moments.count:
             return
-        moments.check_finite("observations")
-        mean = torch.from_numpy(moments.mean).to(self.mean)
-        deviation = torch.from_numpy(np.sqrt(moments.squares / moments.count)).to(mean)  # 0 if constant
-        is_clipped = ((mean - self.mean).abs() + deviation) * self.scale > self.clip
-        self.mean[is_clipped] = mean[is_clipped]
-        self.scale[is_clipped] = torch.from_numpy(1.0 / moments.std).to(mean)[is_clipped]
+        for mean, scale, data, new_mean, new_scale in self._fitted(moments, by_kind):
+            distance = (torch.from_numpy(data.mean).to(mean) - mean).abs()
+            is_clipped = (distance + torch.from_numpy(data.variation).to(mean)) * scale > self.clip
+            mean[is_clipped] = new_mean.to(mean)[is_clipped]
+            scale[is_clipped] = new_scale.to(mean)[is_clipped]
+
+    def _fitted(
+        self, moments: RunningMoments, by_kind: Sequence[RunningMoments]
+    ) -> Iterator[tuple[torch.Tensor, torch.Tensor, RunningMoments, torch.Tensor, torch.Tensor]]:
+        """Yield each stored mean and scale (F,), the moments of their data, and the values that fit those."""
+        for each in (moments, *by_kind):
+            each.check_finite("observations")
+        std = moments.std
+        yield self.mean, self.scale, moments, torch.from_numpy(moments.mean), torch.from_numpy(1.0 / std)
+        if (kinds := self.kinds) is None:
+            return
+        pooled = moments.mean[: kinds.size], std[: kinds.size]
+        for index, own in enumerate(by_kind):
+            if own.count:
+                mean, divisor = map(torch.from_numpy, readable_scaling(own.mean, own.variation, *pooled))
+                yield kinds.mean[index], kinds.scale[index], own, mean, 1.0 / divisor
 
 
 class EntityScaler(ObservationScaler):
@@ -176,12 +215,22 @@ class EntityScaler(ObservationScaler):
         return entities[entities[:, -1] > 0.5][:, :-1]
 
 
-def stack_scalers(scalers: Sequence[ObservationScaler]) -> ObservationScaler:
-    """Combine N per-agent scalers into one scaler for observations (..., N, *shape)."""
+def stack_scalers(scalers: Sequence[ObservationScaler], assignment: Any) -> ObservationScaler:
+    """Return one scaler for the observations (..., N, *shape) of agents that have different ``scalers``.
+
+    ``assignment`` (N,) or (..., N) holds each agent's index into ``scalers``.
+    """
     joint = copy.deepcopy(scalers[0])
-    shape = (len(scalers), 1, -1) if isinstance(joint, EntityScaler) else (len(scalers), -1)
-    joint.mean = torch.stack([scaler.mean for scaler in scalers]).reshape(shape)
-    joint.scale = torch.stack([scaler.scale for scaler in scalers]).reshape(shape)
+    indices = torch.as_tensor(np.array(assignment, np.int64), device=joint.mean.device)
+    if isinstance(joint, EntityScaler):
+        indices = indices[..., None]
+    joint.mean = torch.stack([scaler.mean for scaler in scalers])[indices]
+    joint.scale = torch.stack([scaler.scale for scaler in scalers])[indices]
+    if joint.kinds is not None:
+        tables = [scaler.kinds for scaler in scalers if scaler.kinds is not None]
+        joint.kinds.first_rows = indices * len(joint.kinds.mean)
+        joint.kinds.mean = torch.cat([table.mean for table in tables])
+        joint.kinds.scale = torch.cat([table.scale for table in tables])
     return joint
 
 

@@ -10,11 +10,13 @@ import numpy as np
 from gymnasium import spaces
 
 from camac_dra.environment.third_party import ThirdPartyEnvironment
+from camac_dra.environment.third_party.kinds import AgentKinds
 from camac_dra.environment.third_party.neighbours import PERFECT_CHANNEL, ChannelModel, LinkTable, as_table
 from camac_dra.environment.third_party.pictures import Picture
-from camac_dra.environment.third_party.training_view import TrainingView, flat_inputs
+from camac_dra.environment.third_party.training_view import TrainingView, flat_inputs, needs_kind_index
 from camac_dra.migrations.stored_state import complete_team
 from camac_dra.models.agent_spaces import AgentSpaces
+from camac_dra.models.kind_scaling import KindColumns
 from camac_dra.models.spaces import describe_space, space_of
 from camac_dra.utils.errors import ConfigurationError, ModelError
 
@@ -45,6 +47,7 @@ class PolicyMapping:
     # Whether an absent agent's GRU stands still. False if our own trainer of an earlier release trained it.
     pauses_absent_agents: bool = field(default=False, compare=False)
     masked_agents: frozenset[str] = field(default=frozenset(), compare=False)  # had action masks in training
+    kinds: AgentKinds | None = field(default=None, compare=False)  # None if all are scaled alike
 
     @classmethod
     def of(cls, env: Any, sharing: str = SHARED) -> PolicyMapping:
@@ -74,9 +77,11 @@ class PolicyMapping:
         additions: dict[str, Any] = {}
         if isinstance(env, TrainingView):
             additions = {"num_ids": env.num_ids, "picture": env.picture, "state_size": env.state_size}
-            additions |= {"neighbours": env.neighbours, "channel": env.channel}
-            if env.num_ids or env.picture is not None or env.neighbours is not None:
+            additions |= {"neighbours": env.neighbours, "channel": env.channel, "kinds": env.kinds}
+            if env.is_flat:
                 additions["unflattened_shape"] = env.env.single_observation_space.shape
+        elif isinstance(env, ThirdPartyEnvironment):
+            additions = {"kinds": AgentKinds.of(env.spaces, env.agent_groups)}
         third_party = isinstance(env, ThirdPartyEnvironment | TrainingView)
         return cls(
             agent_ids,
@@ -102,6 +107,22 @@ class PolicyMapping:
         """The index of each agent, by id."""
         return {agent: index for index, agent in enumerate(self.agent_ids)}
 
+    @property
+    def kind_columns(self) -> KindColumns | None:
+        """The part of the networks' inputs that tells their kind; None if scalers pool all kinds."""
+        if self.kinds is None or not self.kinds.has_moments:
+            return None
+        if not self.num_ids:
+            return KindColumns(len(self.kinds.kinds), None)
+        by_position = sorted(zip(self.id_positions or range(self.num_ids), self.kinds.indices, strict=True))
+        return KindColumns(len(self.kinds.kinds), tuple(kind for _, kind in by_position))
+
+    def observations_in(self, env: Any) -> np.ndarray:
+        """Return an environment's observations (B, N, ...), as precise as `features` needs them."""
+        if self.kinds is None or self.kinds.offsets is None:
+            return env.observations
+        return env.exact_observations
+
     def is_converted(self, observations: np.ndarray) -> bool:
         """Return whether observations (B, n, ...) have the shape of the networks' inputs."""
         return self.unflattened_shape is None or observations.shape[2:] == self.observation_shape
@@ -109,22 +130,36 @@ class PolicyMapping:
     def features(self, observations: np.ndarray, agents: np.ndarray | None = None) -> np.ndarray:
         """Convert the observations (B, n, ...) of ``agents``, by default all, to the networks' inputs.
 
-        Pictures are scaled down and ids appended, unless that is already done. Bytes stay uint8. With
-        `neighbours`, the result has yet to be arranged as ``graph`` rows.
+        Offsets are removed, pictures scaled down and ids appended, unless the shape shows that this is done.
+        Bytes stay uint8. With `neighbours`, the result has yet to be arranged as ``graph`` rows.
 
         Raises:
             ModelError: observations that need converting have another shape than the environment's.
         """
-        if self.picture is None or observations.dtype != np.uint8:
-            observations = observations.astype(np.float32, copy=False)
-        if self.is_converted(observations):
+        is_flattened = self.unflattened_shape is not None
+        if is_flattened and self.is_converted(observations):
+            return self._rounded(observations)
+        has_offsets = self.kinds is not None and self.kinds.offsets is not None
+        if is_flattened or has_offsets:
+            count = len(self.agent_ids if agents is None else agents)
+            _check_batch_shape(observations, count, self.environment_shape)
+        if self.kinds is not None:
+            observations = self.kinds.without_offsets(observations, agents)
+        observations = self._rounded(observations)
+        if not is_flattened:
             return observations
-        _check_batch_shape(
-            observations, len(self.agent_ids if agents is None else agents), self.environment_shape
-        )
+        positions = agents
         if self.id_positions is not None:
-            agents = np.array(self.id_positions)[slice(None) if agents is None else agents]
-        return flat_inputs(observations, self.picture, self.num_ids, agents)
+            positions = np.array(self.id_positions)[slice(None) if agents is None else agents]
+        features = flat_inputs(observations, self.picture, self.num_ids, positions)
+        if self.kinds is not None and needs_kind_index(self.kinds, self.num_ids):
+            return self.kinds.with_indices(features, agents)
+        return features
+
+    def _rounded(self, observations: np.ndarray) -> np.ndarray:
+        if self.picture is not None and observations.dtype == np.uint8:
+            return observations
+        return observations.astype(np.float32, copy=False)
 
     @property
     def resets_absent_agents(self) -> bool:
@@ -171,7 +206,7 @@ class PolicyMapping:
 
     def to_description(self) -> dict[str, Any]:
         """Return the mapping as plain data, which `from_description` reads."""
-        return {
+        description = {
             "agents": list(self.agent_ids),
             "policies": [self.policies[policy_index] for policy_index in self.assignment],
             "observation_shape": list(self.observation_shape),
@@ -188,6 +223,9 @@ class PolicyMapping:
             **({} if self.channel == PERFECT_CHANNEL else {"channel": asdict(self.channel)}),
             **({"masked_agents": sorted(self.masked_agents)} if self.masked_agents else {}),
         }
+        if self.kinds is not None and self.kinds.has_effect:
+            description["kinds"] = self.kinds.to_description()
+        return description
 
     @classmethod
     def from_description(cls, description: Mapping[str, Any]) -> PolicyMapping:
@@ -211,13 +249,14 @@ class PolicyMapping:
             None if own_spaces is None else AgentSpaces(agent_ids, own_spaces),
             None if unflattened_shape is None else tuple(map(int, unflattened_shape)),
             int(description["num_ids"]),
-            None if picture is None else Picture(**picture),
+            None if picture is None else Picture.from_description(picture),
             int(description["state_size"]),
             None if neighbours is None else as_table(neighbours),
             ChannelModel.from_description(description.get("channel", {})),
             None,
             bool(description["pauses_absent_agents"]),
             frozenset(map(str, description.get("masked_agents", ()))),
+            AgentKinds.from_description(description["kinds"]) if "kinds" in description else None,
         )
 
 

@@ -79,6 +79,14 @@ def _obstacle(trained: PolicyMapping, found: PolicyMapping) -> str | None:
     known = set(map(repr, trained.own_spaces.descriptions))
     if not known.issuperset(map(repr, found.own_spaces.descriptions)):
         return "they must have the observation and action spaces of training"
+    kinds = trained.kinds
+    if (
+        kinds is not None
+        and found.kinds is not None
+        and kinds.tells_agents_apart
+        and not kinds.knows(found.kinds)
+    ):
+        return "each must have the name prefix or the observation bounds of an agent of training"
     return None
 
 
@@ -89,6 +97,7 @@ def _resized(trained: PolicyMapping, found: PolicyMapping) -> PolicyMapping:
         assignment=found.assignment,
         own_spaces=found.own_spaces,
         masked_agents=frozenset(found.agent_ids if trained.masked_agents else ()),
+        kinds=trained.kinds and found.kinds and trained.kinds.for_agents_of(found.kinds),
     )
 
 
@@ -100,7 +109,7 @@ def _reordered(trained: PolicyMapping, found: PolicyMapping) -> PolicyMapping:
     neighbours: LinkTable | None = trained.neighbours and tuple(
         tuple(now[other] for other in trained.neighbours[agent]) for agent in before
     )
-    spaces, delays = trained.own_spaces, trained.channel.delays
+    spaces, delays, kinds = trained.own_spaces, trained.channel.delays, trained.kinds
     return replace(
         trained,
         agent_ids=found.agent_ids,
@@ -109,4 +118,5 @@ def _reordered(trained: PolicyMapping, found: PolicyMapping) -> PolicyMapping:
         neighbours=neighbours,
         channel=replace(trained.channel, delays=delays and tuple(delays[agent] for agent in before)),
         id_positions=tuple(before),
+        kinds=kinds and replace(kinds, indices=tuple(kinds.indices[agent] for agent in before)),
     )

@@ -30,7 +30,7 @@ class _FullyConnected(BaseModel):
     def _record_picture(self, picture: Picture | Mapping[str, Any] | None) -> Picture | None:
         """Store the layout of the picture that inputs start with as plain data, and return it."""
         if isinstance(picture, Mapping):
-            picture = Picture(**picture)
+            picture = Picture.from_description(picture)
         if picture is not None:  # older model files lack this key
             self._options["picture"] = asdict(picture)
         return picture

@@ -71,8 +71,5 @@ def _joint_features(
     batch_shape = observations.shape[: assignment.ndim]
     x = module.network_inputs(as_tensor(observations, actor.device)).reshape(*batch_shape, *actor.input_shape)
     if actor.observation_scaler is not None:
-        scaler = stack_scalers(scalers)
-        indices = as_tensor(assignment, actor.device).long()
-        scaler.mean, scaler.scale = scaler.mean[indices], scaler.scale[indices]
-        x = scaler(x)
+        x = stack_scalers(scalers, assignment)(x)
     return self_features(x, actor.input_shape).flatten(-2).cpu().numpy()

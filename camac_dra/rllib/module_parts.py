@@ -1,5 +1,6 @@
 """The RLModules' common parts: the keys of their ``model_config``, their actor, and the batch readers."""
 
+from dataclasses import replace
 from typing import Any
 
 import torch
@@ -26,6 +27,8 @@ CONVOLUTION = "convolution"  # ``model.convolution``
 CRITIC = "critic"  # ``training.critic``
 NUM_AGENTS = "num_agents"  # of the environment; only the configurations with arrays supply it
 PICTURE = "picture"  # a run's `Picture` or None; its environment has scaled the pictures down already
+KINDS = "kinds"  # a run's `KindColumns` or None
+SCALES_CHANNELS = "scales_channels"  # by their own bounds; missing in earlier releases
 READS_ROWS = "reads_rows"  # the result of `reads_rows`; None until then, and missing in earlier releases
 
 FULLY_CONNECTED_TYPES = ("actor_critic", "policy_gradient")  # model types that use a fully connected network
@@ -86,9 +89,12 @@ def find_picture(module: TorchRLModule, config: Config) -> Picture | None:
     wanted = settings.get(CONVOLUTION)
     if wanted is None:  # elsewhere, RLlib's checkpoints of earlier releases must still fit
         wanted = not settings.get("shows_rows", True)
-    if wanted and config.model.type in FULLY_CONNECTED_TYPES:
-        return Picture.of(without_mask(module.observation_space))
-    return None
+    if not wanted or config.model.type not in FULLY_CONNECTED_TYPES:
+        return None
+    picture = Picture.of(without_mask(module.observation_space))
+    if picture is None or settings.get(SCALES_CHANNELS):
+        return picture
+    return replace(picture, ranges=None)
 
 
 def build_actor(module: TorchRLModule, config: Config, picture: Picture | None = None) -> Actor:
@@ -102,7 +108,7 @@ def build_actor(module: TorchRLModule, config: Config, picture: Picture | None =
             "your own environment, call topology(...) on a configuration with arrays, such as PPOArrays"
         )
     if picture is None and not has_boards(config.model):
-        actor.observation_scaler = make_scaler(actor.input_shape)
+        actor.observation_scaler = make_scaler(actor.input_shape, module.model_config.get(KINDS))
     return actor
 
 

@@ -50,6 +50,7 @@ from camac_dra.rllib.module_parts import (
     NETWORK,
     NUM_AGENTS,
     READS_ROWS,
+    SCALES_CHANNELS,
     build_actor,
     find_picture,
     masks_in,
@@ -117,7 +118,7 @@ def network_spec(
     except ConfigurationError as error:  # RLlib's own checkpoints can still store it
         warn_once(f"save_policies will not be able to save this network: {error}")
     settings = {NETWORK: model, CRITIC: critic, CONVOLUTION: convolution, "max_seq_len": max_seq_len}
-    return NetworkSpec(model_config=settings | {READS_ROWS: None})
+    return NetworkSpec(model_config=settings | {READS_ROWS: None, SCALES_CHANNELS: True})
 
 
 def _to_portable_type(kind: Any) -> Any:

@@ -22,7 +22,7 @@ from camac_dra.rllib.auctions import AUCTION_OPTIONS, PPOAuctions
 from camac_dra.rllib.conflicts import ConflictResolution
 from camac_dra.rllib.internals import LazyLogFolder
 from camac_dra.rllib.learners import RepeatedBatches, WholeEpochs
-from camac_dra.rllib.module_parts import CRITIC, NETWORK, PICTURE
+from camac_dra.rllib.module_parts import CRITIC, KINDS, NETWORK, PICTURE
 from camac_dra.rllib.modules import NetworkSpec
 from camac_dra.rllib.muon import MuonLearner
 from camac_dra.rllib.run_sampling import (
@@ -135,7 +135,7 @@ def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> A
         policies=list(team.policies), policy_mapping_fn=lambda agent, *_, **__: policy_by_agent[str(agent)]
     )
     settings = {NETWORK: network, "max_seq_len": 20, "shows_rows": team.rows}
-    settings |= {CRITIC: training.critic, PICTURE: team.picture}
+    settings |= {CRITIC: training.critic, PICTURE: team.picture, KINDS: team.kind_columns}
     config.rl_module(rl_module_spec=_module_spec(settings, team, training.seed))
     config.callbacks(callbacks)
     make_strict(config)

@@ -4,7 +4,7 @@ This project's own trainer, which does not use RLlib's algorithms, scales observ
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from functools import partial
 from typing import Any
 
@@ -18,6 +18,8 @@ from ray.rllib.utils import force_list
 from ray.rllib.utils.metrics import ENV_RUNNER_RESULTS, LEARNER_RESULTS, NUM_MODULE_STEPS_TRAINED
 
 from camac_dra.models.actor import Actor
+from camac_dra.models.kind_scaling import KindColumns
+from camac_dra.models.observation_moments import ObservationMoments
 from camac_dra.models.robust_moments import RobustMoments
 from camac_dra.models.scaling import EntityScaler, ObservationScaler, RunningMoments
 from camac_dra.rllib.auction_episodes import AuctionEpisodes
@@ -35,10 +37,11 @@ class _FromRaw(ObservationScaler):
 
     limit: torch.Tensor
 
-    def __init__(self, size: int) -> None:
+    def __init__(self, size: int, kinds: KindColumns | None = None) -> None:
         super().__init__(size)
+        self.separate_kinds(kinds)
         self.register_buffer("limit", torch.tensor(_NO_LIMIT))
-        self._sampled: RobustMoments | TrainingDivergedError = RobustMoments.empty(size)
+        self._sampled: ObservationMoments | TrainingDivergedError = ObservationMoments.empty(self)
 
     @property
     def scales(self) -> bool:
@@ -47,11 +50,11 @@ class _FromRaw(ObservationScaler):
 
     def features(self, x: torch.Tensor) -> torch.Tensor:
         """Return the features (..., F), standardised and clipped."""
-        return (x - self.mean).mul_(self.scale).clamp_min_(-self.limit).clamp_max_(self.limit)
+        return self.standardized(x).clamp_min_(-self.limit).clamp_max_(self.limit)
 
-    def set_moments(self, moments: RunningMoments) -> None:
+    def set_moments(self, moments: RunningMoments, by_kind: Sequence[RunningMoments] = ()) -> None:
         """Set the moments used to scale observations, replacing any previous moments."""
-        super().set_moments(moments)
+        super().set_moments(moments, by_kind)
         self.limit.fill_(self.clip)
 
     def record(self, observations: torch.Tensor) -> None:
@@ -60,16 +63,16 @@ class _FromRaw(ObservationScaler):
         This does not change the current scaling. If adding the batch fails with `TrainingDivergedError`, the
         error is stored, and `pop_moments` returns it instead of the statistics.
         """
-        if isinstance(self._sampled, RobustMoments):
+        if isinstance(self._sampled, ObservationMoments):
             try:
-                self._sampled = self._sampled.add(self.rows(observations))
+                self._sampled = self._sampled.add(self, observations)
             except TrainingDivergedError as error:
                 self._sampled = error  # RLlib would restart a remote env runner that raises
 
-    def pop_moments(self) -> RobustMoments | TrainingDivergedError:
+    def pop_moments(self) -> ObservationMoments | TrainingDivergedError:
         """Return the moments recorded since the last call, or the error that occurred while recording."""
         sampled = self._sampled
-        self._sampled = RobustMoments.empty(len(self.mean))
+        self._sampled = ObservationMoments.empty(self)
         return sampled
 
 
@@ -77,9 +80,9 @@ class _EntitiesFromRaw(_FromRaw, EntityScaler):
     """Variant of `_FromRaw` for observations with one row per entity."""
 
 
-def make_scaler(shape: tuple[int, ...]) -> _FromRaw:
+def make_scaler(shape: tuple[int, ...], kinds: KindColumns | None) -> _FromRaw:
     """Return the scaler for observations (F,), or (E, F + 1) for E entities with a mask column."""
-    return _EntitiesFromRaw(shape[1] - 1) if len(shape) == 2 else _FromRaw(shape[0])
+    return _EntitiesFromRaw(shape[1] - 1, kinds) if len(shape) == 2 else _FromRaw(shape[0], kinds)
 
 
 def weights_with_scaling(actor: Actor) -> dict[str, torch.Tensor]:
@@ -107,7 +110,7 @@ class ObservationScaling(RLlibCallback):
 
     def __init__(self) -> None:
         """Start with empty statistics."""
-        self._moments: dict[str, RobustMoments] = {}  # by module
+        self._moments: dict[str, ObservationMoments] = {}  # by module
         self._applied: dict[str, RunningMoments] = {}  # as the networks last reported them
 
     def on_algorithm_init(self, *, algorithm: Any, **kwargs: Any) -> None:
@@ -150,11 +153,11 @@ class ObservationScaling(RLlibCallback):
             for name, sampled in runner_moments.items():
                 if isinstance(sampled, TrainingDivergedError):
                     raise TrainingDivergedError(f"policy {name!r}: {sampled}")
-                if name in trained and sampled.count:
+                if name in trained and sampled.pooled.count:
                     self._moments[name] = self._moments[name].merge(sampled)
                     changed.add(name)
         if changed:
-            moments = {name: self._moments[name].without_outliers() for name in changed}
+            moments = {name: self._moments[name] for name in changed}
             apply = partial(_apply_moments, moments=moments, only_clipped=self._only_clipped)
             self._applied |= on_learners(algorithm, lambda learner: apply(learner.module))[0]
             for group in filter(None, groups):
@@ -163,7 +166,7 @@ class ObservationScaling(RLlibCallback):
     def _adopt(self, name: str, current: RunningMoments) -> None:
         """Continue from a network's ``current`` moments, if they are not the ones that this callback set."""
         if not _are_equal(current, self._applied.get(name)):
-            self._moments[name] = RobustMoments.from_running_moments(current)
+            self._moments[name] = ObservationMoments(RobustMoments.from_running_moments(current))
 
 
 class ClippedScaling(ObservationScaling):
@@ -172,7 +175,7 @@ class ClippedScaling(ObservationScaling):
     _only_clipped = True
 
     def _adopt(self, name: str, current: RunningMoments) -> None:
-        self._moments.setdefault(name, RobustMoments.empty(len(current.mean)))
+        self._moments.setdefault(name, ObservationMoments(RobustMoments.empty(len(current.mean))))
 
 
 def _samples_during_learning(config: Any) -> bool:
@@ -221,7 +224,7 @@ def _get_actors(module: MultiRLModule) -> dict[str, Any]:
     return {name: actor for name, actor in actors.items() if actor.observation_scaler is not None}
 
 
-def _pop_moments(env_runner: Any) -> dict[str, RobustMoments | TrainingDivergedError]:
+def _pop_moments(env_runner: Any) -> dict[str, ObservationMoments | TrainingDivergedError]:
     """Return an env runner's observation moments by module, and reset them."""
     return {
         name: actor.observation_scaler.pop_moments() for name, actor in _get_actors(env_runner.module).items()
@@ -229,15 +232,14 @@ def _pop_moments(env_runner: Any) -> dict[str, RobustMoments | TrainingDivergedE
 
 
 def _apply_moments(
-    module: MultiRLModule, moments: dict[str, RunningMoments], *, only_clipped: bool
+    module: MultiRLModule, moments: dict[str, ObservationMoments], *, only_clipped: bool
 ) -> dict[str, RunningMoments]:
     """Set the moments of the policies that ``module`` has, and return them as the networks store them."""
     actors = {name: actor for name, actor in _get_actors(module).items() if name in moments}
     for name in actors:
         for part in module[name].unwrapped().modules():
             if isinstance(part, _FromRaw):
-                update = part.refit_clipped if only_clipped else part.set_moments
-                update(moments[name])
+                moments[name].fit(part, only_clipped=only_clipped)
     return {name: actor.observation_scaler.moments() for name, actor in actors.items()}
 
 

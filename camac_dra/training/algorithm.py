@@ -23,7 +23,7 @@ from camac_dra.models.devices import copy_to_cpu
 from camac_dra.models.files import to_plain
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import Fragment, Learner, learner_class_for
-from camac_dra.training.environments import vector_factory
+from camac_dra.training.environments import new_team, vector_factory
 from camac_dra.training.initial_agents import InitialAgents, load_initial_agents
 from camac_dra.training.metrics import LAG, Counters
 from camac_dra.training.rollout.interface import LocalRollout, Rollout
@@ -422,7 +422,7 @@ def make_algorithm(
         ConfigurationError: no worker started.
     """
     if team is None:
-        team = _probe_team(config, vector_factory(config))
+        team = new_team(config)
         initial = initial or load_initial_agents(config, team)
     if config.training.trainer == "own":
         learner = learner_class_for(config)(config, team)

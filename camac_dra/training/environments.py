@@ -23,6 +23,7 @@ from camac_dra.training.algorithms.learner import Learner, learner_class_for
 from camac_dra.training.algorithms.ppo import PPO
 from camac_dra.training.algorithms.replay_learner import ReplayLearner
 from camac_dra.training.evaluation.tasks import task_for
+from camac_dra.training.input_ranges import measured_team
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.logger import warn_once
 
@@ -37,9 +38,19 @@ def vector_factory(
     """Return a function ``factory(num_envs, seed)`` that builds the configured vector environment.
 
     The factory is sent to remote env runners, together with any callable ``reward_fn``. In a third-party
-    environment, the agents keep the communication graph of ``team``.
+    environment, the agents keep the communication graph and the scaling of ``team``, or else of `new_team`.
     """
+    if team is None and config.environment.factory is not None:
+        team = new_team(config)
     return task_for(config, probe=False).env_factory(team)
+
+
+def new_team(config: Config) -> PolicyMapping:
+    """Return a new run's mapping from agents to policies, from a temporary environment."""
+    with closing(task_for(config, probe=False).make_env(1, config.training.seed)) as env:
+        if isinstance(env, TrainingView):
+            return measured_team(config, env)
+        return PolicyMapping.of(env, config.training.policies)
 
 
 def estimate_run(learner: type[Learner], config: Config, *, on_cluster: bool = False) -> ResourceEstimate:
@@ -91,7 +102,8 @@ def check_training_setup(
         config = config.with_value("training.num_gpus", 0.0)
 
     def check(variant: Config) -> PolicyMapping:
-        with closing(vector_factory(variant, team)(1, config.training.seed)) as env:
+        factory = task_for(variant, probe=False).env_factory(team)
+        with closing(factory(1, config.training.seed)) as env:
             # Raises if the learner does not support the problem.
             learner(config, team or PolicyMapping.of(env, config.training.policies))
             _check_summed_rewards(configured, learner)

@@ -135,6 +135,14 @@ def load_initial_agents(config: Config, team: PolicyMapping) -> InitialAgents | 
         return _load(source, config, team, actors)
 
 
+def initial_team(config: Config) -> PolicyMapping | None:
+    """Return the team of the initial agents of ``config``, if it has any, or raise `CheckpointError`."""
+    if (source := config.training.initial_checkpoint) is None:
+        return None
+    with _naming(_SETTING):
+        return read_manifest(find_checkpoint(source, prefer_best=True)).team
+
+
 def pretrained_policy(policy: object, run: str) -> JointPolicy | None:
     """Return a trained policy's agents before adapting, or None if it had no initial agents.
 

@@ -29,8 +29,9 @@ from camac_dra.models.actor import Actor
 from camac_dra.models.base import find_model_class
 from camac_dra.models.devices import move_to
 from camac_dra.models.files import tensors_to_arrays, to_plain
+from camac_dra.models.observation_moments import ObservationMoments
 from camac_dra.models.robust_moments import RobustMoments
-from camac_dra.models.scaling import ReturnScaler, RunningMoments
+from camac_dra.models.scaling import ObservationScaler, ReturnScaler, RunningMoments
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.optimization import LearningScheduler, Optimizer
 from camac_dra.training.algorithms.peers import Columns, Peers
@@ -164,6 +165,9 @@ class Learner[PolicyT: Actor](ABC):
             name: self.make_policy(torch.Generator().manual_seed(int(seed)))
             for name, seed in zip(team.policies, seeds, strict=True)
         }
+        for policy in networks.values():
+            if policy.observation_scaler is not None:
+                policy.observation_scaler.separate_kinds(team.kind_columns)
         self.policies: dict[str, PolicyT] = {
             name: move_to(policy, self.device) for name, policy in networks.items()
         }
@@ -182,7 +186,7 @@ class Learner[PolicyT: Actor](ABC):
         seed = np.random.SeedSequence([config.training.seed, 2**31]).generate_state(1)
         self.generator = torch.Generator().manual_seed(int(seed[0]))
         self._observation_moments = {
-            name: RobustMoments.from_running_moments(policy.observation_scaler.moments())
+            name: ObservationMoments.continuing(policy.observation_scaler)
             for name, policy in self.policies.items()
             if policy.observation_scaler is not None
         }
@@ -385,38 +389,40 @@ class Learner[PolicyT: Actor](ABC):
                 name: self._add_observations(moments, name, fragments)
                 for name, moments in self._observation_moments.items()
             }
-        rescales_all = self.config.training.rescaled_features == "all"
+        only_clipped = self.config.training.rescaled_features != "all"
         for name, moments in updated.items():
-            scaler = self.policies[name].observation_scaler
-            assert scaler is not None
             with name_policy_in_errors(name):
-                update = scaler.set_moments if rescales_all else scaler.refit_clipped
-                update(moments.without_outliers())
+                moments.fit(self._observation_scaler(name), only_clipped=only_clipped)
             self._observation_moments[name] = moments
 
+    def _observation_scaler(self, name: str) -> ObservationScaler:
+        scaler = self.policies[name].observation_scaler
+        assert scaler is not None
+        return scaler
+
     def _add_observations(
-        self, moments: RobustMoments, name: str, fragments: list[Fragment]
-    ) -> RobustMoments:
+        self, moments: ObservationMoments, name: str, fragments: list[Fragment]
+    ) -> ObservationMoments:
         """Return ``moments`` with the observations of a policy's agents in ``fragments`` added."""
-        policy = self.policies[name]
-        assert policy.observation_scaler is not None
+        shape = self.policies[name].input_shape
         with name_policy_in_errors(name):
             for fragment in fragments:
                 observed = as_tensor(fragment.observed_by(self.team.members(name)))
-                rows = policy.observation_scaler.rows(observed.reshape(-1, *policy.input_shape))
-                moments = moments.add(rows)
+                moments = moments.add(self._observation_scaler(name), observed.reshape(-1, *shape))
         return moments
 
-    def _pool_observations(self, fragments: list[Fragment]) -> dict[str, RobustMoments]:
+    def _pool_observations(self, fragments: list[Fragment]) -> dict[str, ObservationMoments]:
         """Return the moments of this worker's policies, with all workers' new observations added."""
-        additions = {
-            name: _as_columns(
-                self._add_observations(RobustMoments.empty(len(moments.pivot)), name, fragments)
-            )
-            for name, moments in self._observation_moments.items()
-        }
+        additions = {}
+        for name in self._observation_moments:
+            empty = ObservationMoments.empty(self._observation_scaler(name))
+            additions[name] = _as_columns(self._add_observations(empty, name, fragments))
         return {
-            name: reduce(RobustMoments.merge, map(_from_columns, parts), self._observation_moments[name])
+            name: reduce(
+                ObservationMoments.merge,
+                map(ObservationMoments.from_arrays, tensors_to_arrays(parts)),
+                self._observation_moments[name],
+            )
             for name, parts in self.peers.pool_statistics(additions).items()
         }
 
@@ -486,7 +492,7 @@ class Learner[PolicyT: Actor](ABC):
             "weights": {name: to_plain(self.policies[name].state_dict()) for name in names},
             "optimizers": {name: self.optimizers[name].state_dict() for name in names},
             "observation_sums": {
-                name: to_plain(asdict(observed[name])) for name in names if name in observed
+                name: to_plain(observed[name].to_arrays()) for name in names if name in observed
             },
             "return_moments": {name: to_plain(asdict(self._return_moments[name])) for name in names},
             "generator": self.generator.get_state(),
@@ -528,21 +534,16 @@ def _return_scaler(policy: Actor) -> ReturnScaler | None:
     return getattr(policy, "return_scaler", None)
 
 
-def _as_columns(moments: RobustMoments) -> Columns:
-    return {name: torch.from_numpy(np.array(value)) for name, value in asdict(moments).items()}
+def _as_columns(moments: ObservationMoments) -> Columns:
+    return {name: torch.from_numpy(np.array(value)) for name, value in moments.to_arrays().items()}
 
 
-def _from_columns(columns: Columns) -> RobustMoments:
-    arrays = tensors_to_arrays(columns)
-    return RobustMoments(**{**arrays, "count": float(arrays["count"])})
-
-
-def _stored_moments(state: Mapping[str, Any], name: str) -> RobustMoments:
+def _stored_moments(state: Mapping[str, Any], name: str) -> ObservationMoments:
     """Read the statistics that normalise the observations of policy ``name`` from a learner state."""
     if "observation_moments" in state:  # checkpoints up to version 3 have plain moments, for all policies
         moments = RunningMoments(**tensors_to_arrays(state["observation_moments"]))
-        return RobustMoments.from_running_moments(moments)
-    return RobustMoments(**tensors_to_arrays(state["observation_sums"][name]))
+        return ObservationMoments(RobustMoments.from_running_moments(moments))
+    return ObservationMoments.from_arrays(tensors_to_arrays(state["observation_sums"][name]))
 
 
 @contextmanager

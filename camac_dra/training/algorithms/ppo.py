@@ -253,9 +253,9 @@ class PPO(Learner[ActorCritic]):
 
     def _team_scaler(self) -> ObservationScaler | None:
         """Return one scaler that normalises each agent's observations as its policy does, if any does."""
-        policies = [self.policies[self.team.policies[index]] for index in self.team.assignment]
+        policies = [self.policies[name] for name in self.team.policies]
         scalers = [policy.observation_scaler for policy in policies if policy.observation_scaler is not None]
-        return stack_scalers(scalers) if scalers else None
+        return stack_scalers(scalers, self.team.assignment) if scalers else None
 
     def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, UpdateMetrics]:
         """Return PPO's loss on a minibatch, and the metrics to log.

@@ -46,11 +46,11 @@ class ThirdPartyTask(Task):
     def make_env(self, num_envs: int, seed: int, team: PolicyMapping | None = None) -> TrainingView:
         """Return the factory's environment, with the observations and rewards that the learner needs.
 
-        The agents of a ``team`` keep its graph.
+        The agents of a ``team`` keep its graph and its scaling.
         """
-        from camac_dra.environment.third_party.pictures import Picture
         from camac_dra.environment.third_party.training_view import TrainingView
         from camac_dra.training.algorithms.learner import learner_class_for
+        from camac_dra.training.input_scaling import input_scaling
 
         learner = learner_class_for(self.config)
         config = learner.configure(self.config)
@@ -60,6 +60,10 @@ class ThirdPartyTask(Task):
             on_error.callback(env.close)
             neighbours, channel = _graph(config, env, competitive, team)
             agent_ids = _adds_agent_ids(config, env, neighbours)
+            has_neighbours = neighbours is not None
+            kinds, picture = input_scaling(
+                config, env, team, has_ids=agent_ids, has_neighbours=has_neighbours
+            )
             on_error.pop_all()
         return TrainingView(
             env,
@@ -67,7 +71,8 @@ class ThirdPartyTask(Task):
             neighbours=neighbours,
             channel=channel,
             team_reward=config.training.team_reward,
-            picture=Picture.of(env.single_observation_space) if config.reads_pictures else None,
+            picture=picture,
+            kinds=kinds,
         )
 
     def env_factory(self, team: PolicyMapping | None) -> Callable[..., TrainingView]:
