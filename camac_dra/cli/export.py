@@ -7,7 +7,6 @@ from typing import Any
 from camac_dra.cli.options import POLICY, TRUST
 from camac_dra.cli.session import local_path, prepare_session
 from camac_dra.config.command_line import Command, check_no_settings, output_option
-from camac_dra.config.schema.model import SAMPLED
 from camac_dra.utils.errors import ConfigurationError
 
 OPTIONS = {
@@ -17,6 +16,7 @@ OPTIONS = {
         "Write this file. Agents with different policies or spaces get one each, named FILE.NAME.onnx.",
         required=True,
     ),
+    "--action_mode": POLICY["--action_mode"],
 }
 _LISTED_AGENTS = 20
 
@@ -34,6 +34,7 @@ def _export(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     check_no_settings(args, changed_overrides(text, name, overrides))  # repeating a setting trusts its code
     config = saved_config(text, name, overrides, trust=args.trust, unused=("environment", "coordination"))
     policy = load_policy(folder, trust=args.trust or config)
+    policy.action_mode = args.action_mode or policy.action_mode
     files = export_policy(policy, Path(args.output))
     print(f"Checkpoint:  {name}")
     for path, metadata in files.items():
@@ -43,11 +44,6 @@ def _export(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
         for kind in ("input", "output"):
             for tensor, description in metadata[f"{kind}s"].items():
                 print(f"  {kind:<11}{tensor}: {description}")
-    if policy.action_mode == SAMPLED:
-        print(
-            "Note:        The export takes the most likely actions, but sampled ones validated better.\n"
-            "             To see what that costs, run evaluate with --action_mode most_likely."
-        )
     return 0
 
 

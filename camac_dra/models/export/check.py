@@ -15,12 +15,15 @@ from camac_dra.models.export.graph import (
     AGENT,
     NEIGHBOURS,
     NEXT_STATE,
+    NOISE,
     PRESENT,
     SCORES,
+    SENDERS,
     STATE,
     PolicyGraph,
     parts_of,
 )
+from camac_dra.models.export.sampling import sample_with
 from camac_dra.models.team import PolicyMapping
 from camac_dra.utils.errors import CapabilityError
 
@@ -28,30 +31,38 @@ Arrays = Mapping[str, np.ndarray]
 _BATCH_SIZES = (1, 15, *[16] * 7)  # small, because a row may be a large picture
 _SCORE_TOLERANCE = 1e-4  # relative to the largest value; runtimes round differently
 _ACTION_TOLERANCE = 1e-6  # the same, for continuous actions from equal scores
+_SAMPLE_TOLERANCE = 1e-5  # the same, if they are sampled
 
 
 def random_inputs(graph: PolicyGraph, rows: int, rng: np.random.Generator) -> dict[str, np.ndarray]:
     """Return a batch of inputs. Floats are in [0, 1), which any network accepts."""
-    return {
-        name: rng.random((rows, *spec.shape), np.float32)
-        if spec.dtype is np.float32
-        else rng.integers(spec.low, spec.high, (rows, *spec.shape), spec.dtype)
-        for name, spec in graph.inputs.items()
-    }
+    inputs = {}
+    for name, spec in graph.inputs.items():
+        if np.issubdtype(spec.dtype, np.floating):
+            inputs[name] = rng.random((rows, *spec.shape), spec.dtype)
+        else:
+            inputs[name] = rng.integers(spec.low, spec.high, (rows, *spec.shape), spec.dtype)
+    if SENDERS in inputs:
+        agents = np.array(graph.agents)[inputs.get(AGENT, np.full(rows, -1))]
+        everyone = np.arange(len(graph.team.agent_ids))
+        others = np.array([rng.permutation(np.delete(everyone, agent)) for agent in agents])
+        inputs[SENDERS] = others[:, : inputs[SENDERS].shape[1]].copy()
+    return inputs
 
 
 def check_graph(policy: JointPolicy, graph: PolicyGraph, run: Callable[[Arrays], Arrays]) -> None:
     """Raise ``CapabilityError`` unless ``run`` gives each row the action of `JointPolicy.act`."""
     rng = np.random.default_rng(0)
-    reference = _Reference(policy.actors, policy.team, policy.config)
+    reference = _Reference(policy.actors, policy.team, policy.config, policy.action_mode)
     pairs = []
     for rows in _BATCH_SIZES:
         inputs = random_inputs(graph, rows, rng)
         for row, outputs in zip(_rows(inputs), _rows(run(inputs)), strict=True):
             pairs.append((outputs, reference.outputs(graph, row, outputs[SCORES])))
+    action_tolerance = _SAMPLE_TOLERANCE if NOISE in graph.inputs else _ACTION_TOLERANCE
     for name in reversed(graph.outputs):
         found, expected = (np.array([outputs[name] for outputs in side]) for side in zip(*pairs, strict=True))
-        tolerance = _ACTION_TOLERANCE if name in graph.action_outputs else _SCORE_TOLERANCE
+        tolerance = action_tolerance if name in graph.action_outputs else _SCORE_TOLERANCE
         tolerance *= expected.dtype.kind == "f"
         found, expected = found.astype(np.float64), expected.astype(np.float64)
         largest = np.abs(expected[expected != MASKED_LOGIT]).max(initial=0.0)
@@ -71,6 +82,7 @@ class _Reference(JointPolicy):
     def outputs(self, graph: PolicyGraph, row: Arrays, exported_scores: np.ndarray) -> dict[str, Any]:
         """Return the outputs that the graph should have for one row of inputs."""
         self._exported_scores = torch.tensor(exported_scores)
+        self._noise = row.get(NOISE)
         agent = graph.agents[row.get(AGENT, -1)]
         observation = _own_observation(graph, OBSERVATION, row)
         mask: Any = None
@@ -82,7 +94,7 @@ class _Reference(JointPolicy):
         state = self.hidden_state(1)[0, agent]
         if STATE in row:
             state.copy_(torch.tensor(row[STATE]))
-        senders = _senders(graph.team, agent)
+        senders = _senders(graph.team, agent, row)
         heard = _neighbours(graph, senders, row)
         action = self.act(observation, graph.team.agent_ids[agent], mask, neighbours=heard, senders=senders)
         arrays = zip(graph.action_outputs, leaf_values(graph.action_space, action), strict=True)
@@ -92,9 +104,16 @@ class _Reference(JointPolicy):
         self._scores = inputs[0, 0].numpy()
         return super().choose(self._exported_scores[None, None], *arguments, **options)
 
+    def _sample_actions(
+        self, inputs: torch.Tensor, agents: np.ndarray | None, masks: torch.Tensor | None
+    ) -> torch.Tensor:
+        return sample_with(self._distribution(inputs[0], masks), torch.tensor(self._noise)[:, None])[None]
 
-def _senders(team: PolicyMapping, agent: int) -> list[str]:
-    """Return the ids of an agent's neighbours. For moving ones, any other agents will do."""
+
+def _senders(team: PolicyMapping, agent: int, row: Arrays) -> list[str]:
+    """Return the ids of an agent's neighbours. If moving ones are all alike, any others will do."""
+    if SENDERS in row:
+        return [team.agent_ids[other] for other in row[SENDERS]]
     slots = team.neighbours[agent] if team.neighbours else ()
     if team.channel.moving:
         return [other for other in team.agent_ids if other != team.agent_ids[agent]][: len(slots)]

@@ -20,7 +20,7 @@ import torch
 from camac_dra import __version__
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.export.check import check_graph, random_inputs
-from camac_dra.models.export.graph import PolicyGraph
+from camac_dra.models.export.graph import SENDERS, PolicyGraph
 from camac_dra.models.team import PolicyMapping
 from camac_dra.utils.errors import CapabilityError, ConfigurationError, OutputError
 from camac_dra.utils.files import atomic_write_files, writable_directory
@@ -201,6 +201,8 @@ def _metadata(team: PolicyMapping, agents: list[int], graph: onnx.GraphProto) ->
     }
     if team.neighbours is not None and not team.channel.moving:
         metadata["neighbours"] = {ids[a]: [ids[b] for b in team.neighbours[a] if b >= 0] for a in agents}
+    if SENDERS in metadata["inputs"]:
+        metadata[SENDERS] = list(ids)
     return metadata
 
 

@@ -15,6 +15,7 @@ from gymnasium import spaces
 from torch import nn
 from torch.nn import functional
 
+from camac_dra.config.schema.model import SAMPLED
 from camac_dra.environment.third_party.action_parts import (
     CONTAINERS,
     choices,
@@ -27,13 +28,16 @@ from camac_dra.environment.third_party.action_parts import (
 from camac_dra.environment.third_party.actions import SIMPLEX_GAIN, common_box, float_bounds, unit_scaling
 from camac_dra.environment.third_party.pictures import Picture
 from camac_dra.environment.third_party.spaces import MASK, OBSERVATION, is_plain, without_mask
+from camac_dra.environment.third_party.training_view import needs_kind_index
 from camac_dra.models.acting import JointPolicy
+from camac_dra.models.export.sampling import noise_size, sample_with
 from camac_dra.models.spaces import space_of
 from camac_dra.models.team import PolicyMapping
 from camac_dra.utils.errors import CapabilityError
 
 AGENT, STATE, ACTION, NEXT_STATE = "agent", "state", "action", "next_state"
-NEIGHBOURS, PRESENT = "neighbours", "present"
+NEIGHBOURS, PRESENT, SENDERS = "neighbours", "present", "senders"
+NOISE = "noise"
 SCORES = "scores"  # the network's outputs, which only the check reads
 
 
@@ -69,7 +73,9 @@ def _leaf_names(space: Any, name: str) -> list[str]:
 
 
 class PolicyGraph(nn.Module):
-    """The most likely actions of agents that share a network and their spaces, one agent's turn per row.
+    """The actions of agents that share a network and their spaces, one agent's turn per row.
+
+    They are sampled with the input ``noise`` if that is the policy's ``action_mode``.
 
     Attributes:
         agents: the indices of these agents in the team. The input ``agent`` is an index into this list.
@@ -92,26 +98,40 @@ class PolicyGraph(nn.Module):
         whole, self.action_space = _own_spaces(team, agents[0])
         self.observation_key, self.observation_space = without_mask(whole)
         self.is_masked = self.observation_space is not whole
-        self.inputs = dict(_observation_inputs(self.observation_space, OBSERVATION))
         self.neighbour_space = self.observation_space
         if team.own_spaces is not None and not team.own_spaces.same_observations:
             self.neighbour_space = spaces.Box(-np.inf, np.inf, (math.prod(team.environment_shape),))
-        if team.neighbours and (slots := len(team.neighbours[0])):
-            for name, spec in _observation_inputs(self.neighbour_space, NEIGHBOURS):
-                self.inputs[name] = replace(spec, shape=(slots, *spec.shape))
-            self.inputs[PRESENT] = Input((slots,), np.bool_)
-        if team.channel.moving and team.num_ids:
-            raise CapabilityError("its neighbours move and have ids. Train it with training.agent_ids false")
-        if (team.num_ids or (PRESENT in self.inputs and not team.channel.moving)) and len(agents) > 1:
-            self.inputs[AGENT] = Input((), np.int64, high=len(agents))
+        self.inputs = self._observed_inputs()
         if choices(self.action_space) and (team.own_spaces or policy.config.environment.factory):
             self.inputs[MASK] = Input((sum(choices(self.action_space)),), np.bool_)
         if self.actor.memory_size:
             self.inputs[STATE] = Input((self.actor.memory_size,), np.float32)
+        if policy.action_mode == SAMPLED:
+            self.inputs[NOISE] = Input((noise_size(self.actor.head),), np.float32)
         self.action_outputs = _leaf_names(self.action_space, ACTION)
         self.outputs = [*self.action_outputs, *[NEXT_STATE] * (STATE in self.inputs), SCORES]
         self._scale_down = None if team.picture is None else _ScaleDown(team.picture)
         self._to_own = None if team.own_spaces is None else OwnActions(team, agents[0])
+
+    def _observed_inputs(self) -> dict[str, Input]:
+        """Return the inputs that hold observations, and those that tell whose they are."""
+        team, kinds = self.team, self.team.kinds
+        real = np.float32 if kinds is None or kinds.offsets is None else np.float64
+        inputs = dict(_observation_inputs(self.observation_space, OBSERVATION, real))
+        needs_agent = bool(team.num_ids)
+        if kinds is not None and kinds.has_effect:
+            needs_agent |= len({kinds.indices[agent] for agent in self.agents}) > 1
+        if team.neighbours and (slots := len(team.neighbours[0])):
+            for name, spec in _observation_inputs(self.neighbour_space, NEIGHBOURS, real):
+                inputs[name] = replace(spec, shape=(slots, *spec.shape))
+            inputs[PRESENT] = Input((slots,), np.bool_)
+            if not team.channel.moving:
+                needs_agent = True
+            elif team.num_ids or (kinds is not None and kinds.tells_agents_apart):
+                inputs[SENDERS] = Input((slots,), np.int64, high=len(team.agent_ids))
+        if needs_agent and len(self.agents) > 1:
+            inputs[AGENT] = Input((), np.int64, high=len(self.agents))
+        return inputs
 
     def forward(self, *tensors: torch.Tensor) -> tuple[torch.Tensor, ...]:
         """Map the `inputs` to the `outputs`, all with the batch as their first axis."""
@@ -126,7 +146,8 @@ class PolicyGraph(nn.Module):
             distribution = head.masked_distribution(scores, self._common_mask(inputs[MASK]).t())
         else:
             distribution = head.distribution(scores)
-        actions = head.to_bounds(distribution.mode())
+        chosen = sample_with(distribution, inputs[NOISE].t()) if NOISE in inputs else distribution.mode()
+        actions = head.to_bounds(chosen)
         return *([actions] if self._to_own is None else self._to_own(actions)), *state, scores.t()
 
     def _network_inputs(self, inputs: Mapping[str, torch.Tensor]) -> torch.Tensor:
@@ -135,22 +156,39 @@ class PolicyGraph(nn.Module):
         agents = torch.tensor(self.agents)
         agents = _look_up(agents, inputs[AGENT]) if AGENT in inputs else agents[:1].expand(rows.shape[0])
         if self._scale_down is not None:
-            return self._with_ids(self._scale_down(rows, inputs[OBSERVATION].dtype == torch.uint8), agents)
+            return self._with_tags(self._scale_down(rows, inputs[OBSERVATION].dtype == torch.uint8), agents)
         rows = functional.pad(rows, (0, math.prod(self.team.environment_shape) - rows.shape[1]))
-        rows = self._with_ids(rows, agents)
+        rows = self._with_tags(self._without_offsets(rows, agents), agents)
         if self.team.neighbours is None:
             return rows.unflatten(1, self.team.observation_shape)
         own = functional.pad(rows[:, None], (0, 1), value=1.0)
         if PRESENT not in inputs:
             return own
         senders = torch.tensor(self.team.neighbours)[agents]  # (batch, M)
-        heard = self._with_ids(_flatten(self.neighbour_space, NEIGHBOURS, inputs), senders.flatten())
-        heard = functional.pad(heard, (0, 1), value=1.0).unflatten(0, (-1, senders.shape[1]))
         is_silent = ~inputs[PRESENT] if self.team.channel.moving else ~inputs[PRESENT] | (senders < 0)
+        senders = inputs.get(SENDERS, senders.clamp(min=0)).masked_fill(is_silent, 0)
+        senders = _look_up(torch.arange(len(self.team.agent_ids)), senders.flatten())
+        heard = self._without_offsets(_flatten(self.neighbour_space, NEIGHBOURS, inputs), senders)
+        heard = functional.pad(self._with_tags(heard, senders), (0, 1), value=1.0)
+        heard = heard.unflatten(0, (-1, is_silent.shape[1]))
         return torch.cat([own, heard.masked_fill(is_silent[..., None], 0.0)], 1)
 
-    def _with_ids(self, rows: torch.Tensor, agents: torch.Tensor) -> torch.Tensor:
-        return torch.cat([rows, _one_hot(agents, self.team.num_ids)], 1) if self.team.num_ids else rows
+    def _without_offsets(self, rows: torch.Tensor, agents: torch.Tensor) -> torch.Tensor:
+        """Return the flat observations of ``agents`` (batch,) less their offsets, as float32."""
+        kinds = self.team.kinds
+        if kinds is None or kinds.offsets is None:
+            return rows
+        offsets = torch.tensor(kinds.offsets, dtype=torch.float64)[torch.tensor(kinds.indices)[agents]]
+        return (rows.double() - offsets.repeat(1, rows.shape[1] // offsets.shape[1])).float()
+
+    def _with_tags(self, rows: torch.Tensor, agents: torch.Tensor) -> torch.Tensor:
+        """Append the one-hot ids of ``agents`` (batch,), or their kinds' indices, if inputs have them."""
+        team = self.team
+        if team.num_ids:
+            return torch.cat([rows, _one_hot(agents, team.num_ids)], 1)
+        if team.kinds is not None and needs_kind_index(team.kinds, team.num_ids):
+            return torch.cat([rows, torch.tensor(team.kinds.indices)[agents, None].float()], 1)
+        return rows
 
     def _common_mask(self, mask: torch.Tensor) -> torch.Tensor:
         """Convert the joined masks of an agent's components to the layout of `CommonSpaces.mask_of`."""
@@ -161,11 +199,11 @@ class PolicyGraph(nn.Module):
         return functional.pad(rows, (0, len(common) * max(common) - rows.shape[1]), value=1.0) > 0.0
 
 
-def _observation_inputs(space: Any, name: str) -> Iterator[tuple[str, Input]]:
-    """Yield an input for each array of an observation."""
+def _observation_inputs(space: Any, name: str, real: type) -> Iterator[tuple[str, Input]]:
+    """Yield an input for each array of an observation. A Box has the dtype ``real``, or holds bytes."""
     if isinstance(space, spaces.Dict | spaces.Tuple):
         for _, path, part in parts_of(space, name):
-            yield from _observation_inputs(part, path)
+            yield from _observation_inputs(part, path, real)
     elif choices(space):
         high = space.start + np.reshape(choices(space), space.shape)
         yield name, Input(space.shape, np.int64, space.start, high)
@@ -177,16 +215,16 @@ def _observation_inputs(space: Any, name: str) -> Iterator[tuple[str, Input]]:
     elif space.dtype == np.uint8 and Picture.of(space):
         yield name, Input(space.shape, np.uint8, high=256)
     else:
-        yield name, Input(space.shape, np.float32)
+        yield name, Input(space.shape, real)
 
 
 def _flatten(space: Any, name: str, inputs: Mapping[str, torch.Tensor]) -> torch.Tensor:
-    """Return observations as float32 (batch, F), as `flatten_observation` does."""
+    """Return observations as floats (batch, F), as `flatten_observation` does."""
     if isinstance(space, spaces.Dict | spaces.Tuple):
         return torch.cat([_flatten(part, path, inputs) for _, path, part in parts_of(space, name)], 1)
     values = inputs[name].reshape(-1, math.prod(space.shape))
     if not choices(space):
-        return values.float()
+        return values if values.is_floating_point() else values.float()
     indices = (values - torch.tensor(np.ravel(space.start).tolist())).unbind(1)
     pairs = zip(indices, choices(space), strict=True)
     return torch.cat([_one_hot(_look_up(torch.arange(size), index), size) for index, size in pairs], 1)
