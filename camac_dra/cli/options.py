@@ -33,7 +33,7 @@ POLICY = {
     "--action_mode": option(
         "MODE",
         "Choose whether trained agents take their most likely action ('most_likely') or sample one "
-        "('sampled'). The default is the mode that scored better in validation.",
+        "('sampled'). The default is the mode that scored better in validation, or else that of training.",
         choices=ACTION_MODES,
     ),
 }

@@ -185,7 +185,7 @@ class JointPolicy:
         ``most_likely`` is always supported. ``sampled`` is supported unless the policy was trained by an
         algorithm that learns no action distribution.
         """
-        if self.config is not None and not spec_for(self.config.learns).stochastic:
+        if self.config is not None and training_action_mode(self.config) == MOST_LIKELY:
             return (MOST_LIKELY,)
         return ACTION_MODES
 
@@ -609,6 +609,11 @@ class JointPolicy:
         The requests have shape (B, N, R) and are in resource units.
         """
         return env.requests_from_actions(self.actions_in(env))
+
+
+def training_action_mode(config: Config) -> str:
+    """Return the mode in which agents act as they did in training, apart from any exploration."""
+    return SAMPLED if spec_for(config.learns).stochastic else MOST_LIKELY
 
 
 def action_mode_notes(action_mode: str | None) -> list[str]:

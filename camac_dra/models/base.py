@@ -18,6 +18,7 @@ A custom model needs a constructor with ``input_size`` and ``output_size`` and a
 Pass any other constructor arguments to ``super().__init__`` by keyword, so that `BaseModel.save` stores them.
 """
 
+import copy
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from importlib import import_module
@@ -29,7 +30,9 @@ from torch import nn
 from camac_dra.config.schema.model import NETWORKS
 from camac_dra.models.checkpoints import TrainedPolicy, checkpoint_folder_of, read_policy
 from camac_dra.models.deciding import Decider
+from camac_dra.models.devices import copy_to_cpu
 from camac_dra.models.files import load_weights, read_model_file, reporting_corruption, write_model_file
+from camac_dra.models.reloading import check_reloading
 from camac_dra.utils.customisation import Fixed, overridden_methods, signature_of
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelError, check_integer
 from camac_dra.utils.files import StrPath
@@ -95,7 +98,8 @@ class BaseModel(nn.Module, ABC):
 
         Raises:
             OutputError: the path is not writable, or the disk is full.
-            ModelError: ``get_config`` does not return the constructor's arguments.
+            ModelError: ``get_config`` does not return the constructor's arguments, or the model has state
+                that the file would lack.
         """
         config = self.get_config()
         name = type(self).__name__
@@ -106,6 +110,7 @@ class BaseModel(nn.Module, ABC):
                 f"{name}.get_config must return the arguments of its constructor. It returned {config}, "
                 f"which does not match the signature of {name}.__init__: {error}"
             ) from None
+        check_saved_state(self)
         header = {"class": class_path(type(self)), "config": config}
         write_model_file(path, {**header, "weights": self.state_dict(), "training": self.training_state()})
 
@@ -189,6 +194,27 @@ class EntityModel(BaseModel):
 def class_path(model_class: type[BaseModel]) -> str:
     """Return the dotted path of a model's class."""
     return f"{model_class.__module__}.{model_class.__qualname__}"
+
+
+def check_saved_state(model: BaseModel) -> None:
+    """Raise `ModelError` if `load_model` would rebuild a user's model so that it acts differently."""
+    if type(model).__module__.startswith("camac_dra."):
+        return
+    try:
+        saved = copy_to_cpu(model)
+        with torch.random.fork_rng(devices=[]):
+            type(model)(**model.get_config()).load_state_dict(saved.state_dict())
+    except Exception:  # noqa: BLE001 (only the user can rebuild such a model, and then calls its `load`)
+        return
+
+    def reload() -> BaseModel:
+        rebuilt = type(saved)(**saved.get_config())
+        rebuilt.load_state_dict(saved.state_dict())
+        rebuilt.load_training_state(copy.deepcopy(saved.training_state()))
+        return rebuilt
+
+    shapes = [(model.input_size,), (2, model.input_size + 1)]  # a vector, or rows of entities
+    check_reloading(saved, reload, shapes, lambda network, inputs: network.outputs(inputs))
 
 
 def matches_saved_model(saved: Any, model: BaseModel) -> bool:

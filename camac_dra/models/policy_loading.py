@@ -38,12 +38,14 @@ from camac_dra.models.checkpoints import (
 from camac_dra.models.factory import make_actor, wrap_in_actor
 from camac_dra.models.networks.choice import ChoiceNetwork
 from camac_dra.models.policy_network import PolicyNetwork
+from camac_dra.models.reloading import check_reloading
 from camac_dra.models.run_status import TrainingStatus, training_status
+from camac_dra.models.seeds import policy_generators, policy_seed, seeded_torch
 from camac_dra.models.team import PolicyMapping
 from camac_dra.models.transfer import network_of, transferred_team
 from camac_dra.models.version_1 import reporting_inexact_migration
 from camac_dra.utils import shell
-from camac_dra.utils.errors import CheckpointError
+from camac_dra.utils.errors import CheckpointError, ModelError
 from camac_dra.utils.files import StrPath
 from camac_dra.utils.imports import CODE_SETTINGS, HOW_TO_TRUST
 
@@ -108,12 +110,46 @@ def joint_policy(
 
 
 def make_actors(config: Config, team: PolicyMapping) -> tuple[list[Actor], Config]:
-    """Return an untrained network for each policy, and the configuration that describes them."""
+    """Return each policy's network, seeded as in training, and the configuration that describes them."""
     named = _named_class(config.model.type)
     if hasattr(named, "make_policy"):  # a learner that builds its own networks
         learner = named(config.with_value("training.num_gpus", 0.0), team)
         return list(learner.policies.values()), learner.config
-    return [make_actor(config, team) for _ in team.policies], config
+    seed = config.training.seed
+    if config.training.trainer == "own":
+        return [
+            make_actor(config, team, each) for each in policy_generators(seed, len(team.policies))
+        ], config
+    actors = []
+    for index in range(len(team.policies)):
+        with seeded_torch(policy_seed(seed, index)):
+            actors.append(make_actor(config, team))
+    return actors, config
+
+
+def check_stored_networks(config: Config, team: PolicyMapping) -> None:
+    """Raise `ModelError` if a user's network would not be loaded from a checkpoint as it was trained."""
+    if "." not in config.model.type and "." not in (config.model.body or ""):
+        return
+    team = replace(team, policies=team.policies[:1], assignment=(0,) * len(team.agent_ids), kinds=None)
+    (trained,), _ = make_actors(config, team)
+
+    def reload() -> Actor:
+        (actor,), _ = make_actors(config.with_value("training.seed", config.training.seed ^ 1), team)
+        actor.load_inference_weights(trained.inference_weights())
+        return actor
+
+    try:
+        check_reloading(trained, reload, [team.observation_shape], _first_outputs)
+    except ModelError as error:
+        raise ModelError(f"model.type: {error}") from None
+
+
+def _first_outputs(actor: Actor, observations: torch.Tensor) -> torch.Tensor:
+    if not actor.memory_size:
+        return actor(observations)
+    outputs, _ = actor.step(observations, observations.new_zeros(len(observations), actor.memory_size))
+    return outputs
 
 
 def _named_class(kind: str) -> Any:

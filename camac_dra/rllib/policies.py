@@ -23,6 +23,7 @@ from camac_dra.config.validation import plain
 from camac_dra.environment.third_party.action_parts import leaves
 from camac_dra.environment.third_party.pictures import Picture
 from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.models.acting import training_action_mode
 from camac_dra.models.checkpoints import Checkpoint, write_checkpoint
 from camac_dra.models.factory import input_shape
 from camac_dra.models.team import SHARED, PolicyMapping
@@ -96,7 +97,7 @@ def save_policies(algorithm: Algorithm, path: StrPath) -> None:
     The checkpoint stores the environment settings used in training, including conflict resolution. Its actors
     reproduce the effects of ``MeanStdFilter`` and ``normalize_actions=False``. ``MeanStdFilter`` keeps
     separate statistics for each agent, so if the filter is used, each agent gets its own copy of its policy.
-    An existing checkpoint is replaced.
+    The agents sample their actions if they did so in training. An existing checkpoint is replaced.
 
     A ``MultiAgentEnv`` of your own is stored as ``environment.factory``, and its ``env_config`` as the option
     ``config``. Its ``max_episode_length`` is 10,000, or that of the longest recent episode if that is more.
@@ -142,6 +143,7 @@ def save_policies(algorithm: Algorithm, path: StrPath) -> None:
         team=team,
         iteration=algorithm.iteration,
         env_steps=int(steps),
+        action_mode=training_action_mode(config),
     )
     write_checkpoint(path, checkpoint, replace=True)
     _warn_of_new_clipping(algorithm, first.action_space, path)

@@ -16,6 +16,7 @@ from ray.rllib.core.rl_module.torch import TorchRLModule
 from camac_dra.config.requirements import sampled
 from camac_dra.config.schema import RLLIB_TYPES, Config
 from camac_dra.config.schema.algorithms import AUCTION_PPO
+from camac_dra.models.seeds import policy_seed, seeded_torch
 from camac_dra.models.team import PolicyMapping
 from camac_dra.rllib.arrays import APPOArrays, IMPALAArrays, PPOArrays
 from camac_dra.rllib.auctions import AUCTION_OPTIONS, PPOAuctions
@@ -41,7 +42,6 @@ from camac_dra.rllib.strict import make_strict, with_mixin
 from camac_dra.training.algorithms.learner import FINAL_RATE_FRACTION, total_env_steps
 from camac_dra.training.algorithms.optimization import LearningScheduler
 from camac_dra.training.algorithms.ppo import VALUE_WEIGHT
-from camac_dra.training.starting_weights import policy_seed, seeded_torch
 from camac_dra.utils.errors import ConfigurationError
 
 _TRAINING_SETTINGS = (

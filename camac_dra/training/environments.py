@@ -18,6 +18,7 @@ from camac_dra.environment.third_party.mask_sources import check_observed_masks
 from camac_dra.environment.third_party.training_view import TrainingView
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.models.factory import has_boards, warn_unused_settings
+from camac_dra.models.policy_loading import check_stored_networks
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import Learner, learner_class_for
 from camac_dra.training.algorithms.ppo import PPO
@@ -83,6 +84,7 @@ def check_training_setup(
     Raises:
         ConfigurationError: a setting is invalid, training would need too much memory or time, a third-party
             environment is unsupported, or the user's reward function fails on an equal split of the capacity.
+        ModelError: a user's network is invalid, or has state that a checkpoint would not store.
         TraceError, TopologyError: an input file is invalid.
     """
     learner = learner_class_for(config)
@@ -113,6 +115,8 @@ def check_training_setup(
             return PolicyMapping.of(env, config.training.policies)  # with the masks that a reset has shown
 
     trained = check(config)
+    if team is None:
+        check_stored_networks(config, trained)
     _check_evaluation_variants(config, trained, check)
     return trained
 

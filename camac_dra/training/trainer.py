@@ -19,7 +19,7 @@ from camac_dra.config.validation import plain
 from camac_dra.coordination.agreement import make_agreement
 from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.environment.adapters.sequential import SequentialEnvironment
-from camac_dra.models.acting import JointPolicy
+from camac_dra.models.acting import JointPolicy, training_action_mode
 from camac_dra.models.base import BaseModel, class_path, matches_saved_model
 from camac_dra.models.checkpoints import Checkpoint, read_checkpoint, reporting_corruption, write_checkpoint
 from camac_dra.models.devices import device_of, move_to
@@ -458,6 +458,10 @@ class Trainer:
         self._close()  # start new episodes, as a trainer that loads this checkpoint will
         learner = self._learner.get_state()
         counts = {"episodes": self.episodes, "env_steps": self.env_steps, "calls": self._calls}
+        if self._change:  # validation would step a customised environment, which is the user's own object
+            mode = self._action_mode or training_action_mode(self.config)
+        else:
+            mode = self._better_mode()
         checkpoint = Checkpoint(
             weights=learner.pop("weights"),
             optimizers=learner.pop("optimizers"),
@@ -472,8 +476,7 @@ class Trainer:
             team=self._learner.team,
             iteration=self._calls,
             env_steps=self.env_steps,
-            # Validation would step a customised environment, which is the user's own object.
-            action_mode=(self._action_mode or MOST_LIKELY) if self._change else self._better_mode(),
+            action_mode=mode,
             custom_environment=self._change and f"{type(self.env).__name__} with a custom {self._change}",
         )
         write_checkpoint(path, checkpoint, replace=True)

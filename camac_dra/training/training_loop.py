@@ -17,12 +17,12 @@ from camac_dra.config.schema import Config
 from camac_dra.config.schema.model import MOST_LIKELY
 from camac_dra.environment.third_party.conflicts import GAVE_WAY
 from camac_dra.environment.third_party.training_view import MASKED
-from camac_dra.models.acting import JointPolicy
+from camac_dra.models.acting import JointPolicy, training_action_mode
 from camac_dra.models.checkpoints import Checkpoint
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.reporting.progress import Display, EventWriter, StopRequest
 from camac_dra.training.algorithm import TrainingAlgorithm, count_workers
-from camac_dra.training.algorithms.learner import total_env_steps
+from camac_dra.training.algorithms.learner import learner_class_for, total_env_steps
 from camac_dra.training.evaluation.comparison import validate
 from camac_dra.training.evaluation.curve_selection import TRAINING_REWARD
 from camac_dra.training.evaluation.episodes import validation_episodes
@@ -177,6 +177,7 @@ class TrainingLoop:
         """Return a checkpoint of the current training state."""
         state = self.algorithm.get_training_state()
         team = self.algorithm.team
+        score = self._current_score()
         return Checkpoint(
             weights=state["learner"].pop("weights"),
             optimizers=state["learner"].pop("optimizers"),
@@ -186,9 +187,12 @@ class TrainingLoop:
             team=replace(team, masked_agents=team.masked_agents | self._masked_agents),
             iteration=self.algorithm.counters.iterations,
             env_steps=self.algorithm.counters.env_steps,
-            score=self._current_score(),
-            action_mode=self._action_mode(),
+            score=score,
+            action_mode=self._unvalidated_mode() if score is None else self._action_mode(),
         )
+
+    def _unvalidated_mode(self) -> str:
+        return training_action_mode(learner_class_for(self.config).configure(self.config))
 
     def _action_mode(self) -> str:
         """Return the action mode, most likely or sampled, that scored best in the latest evaluation."""

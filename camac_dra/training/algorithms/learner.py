@@ -32,6 +32,7 @@ from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.models.observation_moments import ObservationMoments
 from camac_dra.models.robust_moments import RobustMoments
 from camac_dra.models.scaling import ObservationScaler, ReturnScaler, RunningMoments
+from camac_dra.models.seeds import policy_generators
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.optimization import LearningScheduler, Optimizer
 from camac_dra.training.algorithms.peers import Columns, Peers
@@ -160,11 +161,8 @@ class Learner[PolicyT: Actor](ABC):
             name: deque(maxlen=self.reused_iterations + 1) for name in team.policies
         }
         self.device = "cuda" if wants_gpu else "cpu"
-        seeds = np.random.SeedSequence([config.training.seed, 2**31 + 1]).generate_state(len(team.policies))
-        networks = policies or {
-            name: self.make_policy(torch.Generator().manual_seed(int(seed)))
-            for name, seed in zip(team.policies, seeds, strict=True)
-        }
+        generators = policy_generators(config.training.seed, len(team.policies))
+        networks = policies or dict(zip(team.policies, map(self.make_policy, generators), strict=True))
         for policy in networks.values():
             if policy.observation_scaler is not None:
                 policy.observation_scaler.separate_kinds(team.kind_columns)

@@ -15,7 +15,7 @@ from camac_dra.config.validation import plain, shown
 from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.environment.settings import environment_section
 from camac_dra.models.actor import Actor
-from camac_dra.models.base import BaseModel, class_path
+from camac_dra.models.base import BaseModel, check_saved_state, class_path
 from camac_dra.models.checkpoints import Checkpoint
 from camac_dra.models.devices import copy_to_cpu
 from camac_dra.models.dqn_agent import DQNAgent
@@ -46,6 +46,7 @@ def build_trainer_config(env: Environment, model: BaseModel, config: Mapping[str
     """
     if not isinstance(model, BaseModel):
         raise ModelError(f"model must be a BaseModel, got {model!r}")
+    check_saved_state(model)
     kinds = {DQNAgent: "dqn", PolicyNetwork: "actor_critic"}
     builtin_type = next((name for kind, name in kinds.items() if isinstance(model, kind)), None)
     if changes_outputs(model):
