@@ -492,6 +492,8 @@ class JointPolicy:
         if self.team is not None and self.team.neighbours is not None:
             read = partial(self._to_network_input, spaces=spaces)
             row = rows_of_agent(self.team, index, row, neighbours, senders, lambda *each: read(*each)[0])
+        if action_mask is None and spaces is not None:
+            action_mask = spaces.observed_mask(index, observation)
         if action_mask is not None:
             mask = self._combine_masks(mask, action_mask, index, spaces)
         elif spaces is not None and self._lacks_mask(observation, agent_id, spaces):

@@ -5,6 +5,7 @@ from typing import Any
 
 import numpy as np
 
+from camac_dra.environment.third_party.mask_sources import observed_mask
 from camac_dra.environment.third_party.spaces import MASK, CommonSpaces
 from camac_dra.models.spaces import Description, describe_observation_space, describe_space, space_of
 from camac_dra.utils.errors import ConfigurationError, ModelError
@@ -60,6 +61,15 @@ class AgentSpaces:
         try:
             common.write(row, index, observation)
             return row, None if common.masks is None else common.mask_of(index, observation, None)
+        except ConfigurationError as error:
+            raise ModelError(str(error)) from None
+
+    def observed_mask(self, index: int, observation: Any) -> Any:
+        """Return the flags that an observation holds under a name such as ``avail_actions``, or None."""
+        if self.masked:
+            return None
+        try:
+            return observed_mask(self._common, index, observation)
         except ConfigurationError as error:
             raise ModelError(str(error)) from None
 

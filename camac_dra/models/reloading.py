@@ -117,7 +117,7 @@ def _differ(value: Any, other: Any, kinds: tuple[type, ...], depth: int) -> bool
     if value is other or not depth:
         return False
     if isinstance(value, kinds) and isinstance(other, kinds):
-        values = [
+        values: list[Any] = [
             each.detach().to_dense().float() if torch.is_tensor(each) else each for each in (value, other)
         ]
         return not np.array_equal(*values)

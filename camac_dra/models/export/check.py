@@ -36,7 +36,7 @@ _SAMPLE_TOLERANCE = 1e-5  # the same, if they are sampled
 
 def random_inputs(graph: PolicyGraph, rows: int, rng: np.random.Generator) -> dict[str, np.ndarray]:
     """Return a batch of inputs. Floats are in [0, 1), which any network accepts."""
-    inputs = {}
+    inputs: dict[str, np.ndarray] = {}
     for name, spec in graph.inputs.items():
         if np.issubdtype(spec.dtype, np.floating):
             inputs[name] = rng.random((rows, *spec.shape), spec.dtype)
