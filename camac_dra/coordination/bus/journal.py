@@ -32,6 +32,7 @@ from filelock import lock_descriptor
 
 from camac_dra.coordination.bus import definitions
 from camac_dra.coordination.bus.locks import interrupt_safe
+from camac_dra.coordination.bus.tensor_storage import load_storage
 from camac_dra.coordination.bus.wire import EnvelopeRun, RawEnvelope
 from camac_dra.migrations import journal as legacy
 from camac_dra.utils.errors import JournalError, MessageError
@@ -72,7 +73,7 @@ class _DataOnlyUnpickler(pickle.Unpickler):
 
     def find_class(self, module: str, name: str) -> Any:
         if (module, name) == ("torch.storage", "_load_from_bytes"):
-            return _load_tensor_storage
+            return load_storage
         if module == definitions.__name__:
             raise pickle.UnpicklingError(
                 "a class or function defined in a script, notebook or function is not allowed in a journal"
@@ -82,12 +83,6 @@ class _DataOnlyUnpickler(pickle.Unpickler):
                 f"{module}.{name} is not allowed in a journal, because loading it could run code"
             )
         return super().find_class(module, name)
-
-
-def _load_tensor_storage(stored: bytes) -> Any:
-    import torch
-
-    return torch.load(BytesIO(stored), weights_only=True)
 
 
 class RecoveredStream(NamedTuple):
