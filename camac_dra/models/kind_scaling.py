@@ -17,6 +17,7 @@ from torch import nn
 MIN_STD = 0.5
 MAX_STD = 3.0
 MAX_MEAN = 3.0
+_ZOOM_UNIT = 4.0  # of a natural logarithm
 
 
 @dataclass(frozen=True)
@@ -26,7 +27,7 @@ class KindColumns:
     Attributes:
         num_kinds: K.
         kinds_by_id: (T,) the kind of each position in a one-hot id. If None, a single column holds the kind's
-            index, and the network does not see it.
+            index, in place of which the network gets the kind's `KindScaling.zoom`.
     """
 
     num_kinds: int
@@ -38,11 +39,14 @@ class KindScaling(nn.Module):
 
     Attributes:
         mean, scale: (K, F).
+        zoom: (K, 1) how far a kind's scale is from the pooled one; 0 if they are equal. It keeps readings of
+            different sizes apart, without being an id.
         first_rows: added to the kinds' indices, if `stack_scalers` has joined the tables of several policies.
     """
 
     mean: torch.Tensor
     scale: torch.Tensor
+    zoom: torch.Tensor
     weights: torch.Tensor
     first_rows: torch.Tensor | int = 0
 
@@ -55,6 +59,7 @@ class KindScaling(nn.Module):
         self.register_buffer("weights", weights, persistent=False)  # (T,)
         self.register_buffer("mean", torch.zeros(columns.num_kinds, self.size))
         self.register_buffer("scale", torch.ones(columns.num_kinds, self.size))
+        self.register_buffer("zoom", torch.zeros(columns.num_kinds, 1))
 
     def forward(self, x: torch.Tensor, mean: torch.Tensor, scale: torch.Tensor) -> torch.Tensor:
         """Standardise inputs (..., F + T). Ids take their part of the pooled ``mean`` and ``scale``."""
@@ -62,8 +67,13 @@ class KindScaling(nn.Module):
         kinds = self._kinds(x) + self.first_rows
         features = (x[..., :size] - self.mean[kinds]) * self.scale[kinds]
         if not self.has_ids:
-            return nn.functional.pad(features, (0, 1))
+            return torch.cat([features, self.zoom[kinds]], dim=-1)
         return torch.cat([features, (x[..., size:] - mean[..., size:]) * scale[..., size:]], dim=-1)
+
+    def update_zoom(self, pooled_scale: torch.Tensor) -> None:
+        """Set `zoom` from the kinds' scales and the pooled one (F + T,)."""
+        distances = (self.scale.log() - pooled_scale[: self.size].log()).abs()
+        self.zoom.copy_(distances.amax(1, keepdim=True) / _ZOOM_UNIT)
 
     def split(self, rows: torch.Tensor) -> tuple[torch.Tensor, ...]:
         """Return the features (n, F) of each kind among inputs (rows, F + T)."""

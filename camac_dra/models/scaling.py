@@ -168,6 +168,8 @@ class ObservationScaler(nn.Module):
         for mean, scale, _, new_mean, new_scale in self._fitted(moments, by_kind):
             mean.copy_(new_mean)
             scale.copy_(new_scale)
+        if self.kinds is not None:
+            self.kinds.update_zoom(self.scale)
 
     @torch.no_grad()
     def refit_clipped(self, moments: RunningMoments, by_kind: Sequence[RunningMoments] = ()) -> None:
@@ -229,8 +231,8 @@ def stack_scalers(scalers: Sequence[ObservationScaler], assignment: Any) -> Obse
     if joint.kinds is not None:
         tables = [scaler.kinds for scaler in scalers if scaler.kinds is not None]
         joint.kinds.first_rows = indices * len(joint.kinds.mean)
-        joint.kinds.mean = torch.cat([table.mean for table in tables])
-        joint.kinds.scale = torch.cat([table.scale for table in tables])
+        for name in ("mean", "scale", "zoom"):
+            setattr(joint.kinds, name, torch.cat([getattr(table, name) for table in tables]))
     return joint
 
 

@@ -12,6 +12,7 @@ import numpy as np
 import pytest
 import torch
 from gymnasium import spaces
+from scipy.stats import ks_2samp
 
 from camac_dra.config.config_loader import build_config
 from camac_dra.environment.third_party.pictures import Picture
@@ -54,6 +55,7 @@ SPACES = {
     ),
     "pictures": ([spaces.Box(0, 255, (90, 130, 1), np.uint8)], [spaces.Box(2.0, 7.0, (2,))]),
     "plain": ([spaces.Dict(seen=VECTOR, action_mask=spaces.MultiBinary(3))], [spaces.Discrete(3)]),
+    "mixed": ([VECTOR], [spaces.Tuple([spaces.Discrete(3), spaces.Box(-1.0, 3.0, (1,))])]),
     "text": ([VECTOR, spaces.Dict(note=spaces.Text(3))], [spaces.Discrete(3)] * 2),
 }
 
@@ -362,3 +364,51 @@ def test_bad_options_and_a_missing_extra(tmp_path, capsys, monkeypatch, argument
         monkeypatch.setitem(sys.modules, "onnxscript", None)
     assert export(RELEASED / "stored-74f5e3e/runs/dqn", *arguments) == 2
     assert message in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("name", "settings"), [("plain", {}), ("boxes", {"model__type": "sac"}), ("mixed", {})]
+)
+def test_a_sampling_policy_draws_the_same_distribution_from_noise(tmp_path, name, settings):
+    checkpoint = third_party(tmp_path, name, **settings)
+    assert export(checkpoint, tmp_path / "policy.onnx", "--action_mode", "sampled") == 0
+    file = min(tmp_path.glob("*.onnx"))
+    rows = 4 * ROWS
+    known = {"observation": np.zeros(3, np.float32), "agent": 0, "action_mask": [True, False, True]}
+    inputs = {}
+    for port in files.onnxruntime.InferenceSession(file).get_inputs():
+        if port.name == "noise":
+            inputs["noise"] = np.random.default_rng(0).random((rows, port.shape[1]), np.float32)
+            inputs["noise"][:2] = [[0.0], [1.0]]
+        else:
+            inputs[port.name] = np.array([known[port.name.partition(".")[0]]] * rows)
+    [outputs], _ = run(file, inputs)
+    policy = load_policy(checkpoint)
+    policy.seed(0)
+    mask = known["action_mask"] if "action_mask" in inputs else None
+    observation = known["observation"]
+    if name == "plain":
+        observation = {"seen": observation}
+    drawn = [policy.act(observation, "0", mask, action_mode="sampled") for _ in range(ROWS)]
+    expected = list(zip(*drawn, strict=True)) if name == "mixed" else [drawn]
+    for found, own in zip(outputs, expected, strict=True):
+        assert len(np.unique(found)) > 1
+        assert ks_2samp(np.ravel(found), np.ravel(own)).pvalue > 0.001
+    if mask is not None:
+        assert set(outputs[0]) == {0, 2}
+
+
+def test_moving_neighbours_with_ids_are_named_by_an_input(tmp_path):
+    environment = {"factory": DRIFTERS, "max_episode_length": 5, "topology": "simulator", "max_neighbors": 2}
+    settings = {"model.type": "communication", "model.recurrent_size": 4, "training.agent_ids": True}
+    checkpoint = stored(tmp_path, build_config({"environment": environment}, settings))
+    assert export(checkpoint, tmp_path / "policy.onnx") == 0
+    rows = np.random.default_rng(0).normal(size=(1, 3, 3)).astype(np.float32)
+    inputs = {"observation": rows[:, 0], "neighbours": rows[:, 1:], "present": np.array([[True, False]])}
+    inputs |= {"action_mask": np.ones((1, 2), bool), "state": np.zeros((1, 4), np.float32)}
+    inputs |= {"agent": np.array([1]), "senders": np.array([[3, -1]])}
+    [[_, states]], metadata = run(tmp_path / "policy.onnx", inputs)
+    policy = load_policy(checkpoint)
+    sender = metadata["senders"][3]
+    policy.act(rows[0, 0], metadata["agents"][1], neighbours={sender: rows[0, 1]}, senders=[sender])
+    np.testing.assert_allclose(policy.memory[0, 1], states[0], atol=1e-5)

@@ -16,7 +16,7 @@ from ray.rllib.algorithms.ppo import PPOConfig
 from camac_dra.config.config_loader import as_yaml, build_config
 from camac_dra.environment.third_party import ThirdPartyFactory
 from camac_dra.models import load_policy
-from camac_dra.models.checkpoints import Checkpoint, write_checkpoint
+from camac_dra.models.checkpoints import Checkpoint, read_checkpoint, write_checkpoint
 from camac_dra.models.export.files import export_policy, onnxruntime
 from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.models.team import PolicyMapping
@@ -209,6 +209,7 @@ def sample_with_own_trainer(case: Case, folder: Path) -> Path:
     """Sample fragments, check that the learner recomputes their probabilities, and write a checkpoint."""
     config = config_of(case)
     factory = vector_factory(config)
+    EPISODES.clear()  # of random play
     with closing(factory(1, 0)) as env:
         learner = PPO(config, PolicyMapping.of(env, case.sharing))
     perturb((weight for policy in learner.policies.values() for weight in policy.parameters()), case.seed)
@@ -237,6 +238,9 @@ def sample_with_rllib(kind, case: Case, folder: Path) -> Path:
     try:
         perturb_algorithm(algorithm, case.seed)
         save_policies(algorithm, folder / "trained")
+        saved = read_checkpoint(folder / "trained")
+        assert saved.action_mode == "sampled"
+        write_checkpoint(folder / "trained", replace(saved, action_mode="most_likely"), replace=True)
         EPISODES.clear()
         for _ in range(8):
             algorithm.env_runner.sample(num_timesteps=2 * FRAGMENT, explore=False)

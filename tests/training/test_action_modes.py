@@ -25,7 +25,7 @@ from camac_dra.training.evaluation.comparison import validate
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.evaluation.third_party.comparison import run_policy
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
-from tests.training.small_runs import ITERATIONS, metrics_of, train
+from tests.training.small_runs import ITERATIONS, SHORT_EPISODES, SignalAfter, metrics_of, train
 
 SENDERS = [f"sender_{index}" for index in range(4)]
 SLOTS = 20
@@ -255,3 +255,13 @@ def test_deploy_and_evaluate_give_the_same_efficiency_in_each_action_mode(finish
         earned[results["action_mode"]] = json.loads(file.read_text())["episodes"][0]["efficiency"]
         assert earned[results["action_mode"]] == pytest.approx(results["rows"][0]["measures"]["efficiency"])
     assert earned["sampled"] != earned["most_likely"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("kind", "mode"), [("actor_critic", "sampled"), ("dqn", "most_likely")])
+def test_a_checkpoint_that_was_never_validated_acts_as_in_training(tmp_path, kind, mode):
+    settings = {"model.type": kind, "training.output_dir": str(tmp_path), "training.evaluation_interval": 100}
+    _, run = train(build_config("test", SHORT_EPISODES | settings), SignalAfter(1))
+    last = find_checkpoint(run, prefer_best=False)
+    assert read_manifest(last).score is None
+    assert load_policy(last).action_mode == mode
