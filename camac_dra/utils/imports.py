@@ -135,7 +135,7 @@ def check_importable(name: str, setting: str) -> None:
 
 
 def import_object(path: str, setting: str) -> Any:
-    """Return the module, or the name in a module or class, at a dotted path.
+    """Return the object at a dotted path, each part of which is a module or an attribute.
 
     Raises the errors of `check_importable`, and whatever the import raises.
     """
@@ -180,11 +180,14 @@ def _resolve(path: str) -> Any:
     parent, _, name = path.rpartition(".")
     try:
         owner = importlib.import_module(parent)
-    except ModuleNotFoundError:
-        with suppress(ImportError, AttributeError, ValueError):
-            if isinstance(outer := _resolve(parent), type):
-                return getattr(outer, name)
-        raise
+    except ModuleNotFoundError as error:
+        if "." not in parent or not f"{parent}.".startswith(f"{error.name}."):  # a module that it needs
+            raise
+        try:
+            owner = _resolve(parent)  # a class, or a module that its package exports as an attribute
+        except AttributeError:
+            raise error from None
+        return getattr(owner, name)
     with suppress(ImportError):  # unless the whole path is a module
         importlib.import_module(path)
     return getattr(owner, name)

@@ -3,14 +3,16 @@
 import ast
 import copy
 import pickle
+import sys
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 from camac_dra.config.config_loader import import_callable
 from camac_dra.environment.third_party import ThirdPartyFactory
-from camac_dra.utils.errors import CheckpointError
+from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.imports import UntrustedName, importing_only
 
 SETTING = "environment.reward_fn"
@@ -68,6 +70,29 @@ def test_no_other_file_imports_a_computed_name(root: Path) -> None:
 def test_a_new_setting_imports_nothing_until_it_is_listed() -> None:
     with pytest.raises(LookupError, match=r"training\.callback: must be listed in CODE_SETTINGS"):
         import_callable("json.loads", "training.callback")
+
+
+def test_a_module_that_its_package_exports_as_an_attribute_is_found(tmp_path, monkeypatch) -> None:
+    files = {
+        "__init__": "from robots.envs import arms_v1",
+        "envs/__init__": "",
+        "envs/arms_v1": "def parallel_env(): return 'arms'",
+        "legs_v1": "import absent_physics",
+    }
+    (tmp_path / "robots/envs").mkdir(parents=True)
+    for name, code in files.items():
+        (tmp_path / f"robots/{name}.py").write_text(code, "utf-8")
+    monkeypatch.syspath_prepend(tmp_path)
+    causes = {
+        "robots.arms_v1.env": "has no attribute 'env'",
+        "robots.arms_v2.env": "No module named 'robots.arms_v2'",
+        "robots.legs_v1.env": "No module named 'absent_physics'",
+    }
+    with patch.dict(sys.modules):
+        assert import_callable("robots.arms_v1.parallel_env", SETTING)() == "arms"
+        for path, cause in causes.items():
+            with pytest.raises(ConfigurationError, match=cause):
+                import_callable(path, SETTING)
 
 
 def test_a_block_imports_only_the_given_names_and_the_packages_own() -> None:
