@@ -17,6 +17,7 @@ from camac_dra.config.schema.catalog import MAX_LISTED, settings
 from camac_dra.config.schema.python_values import stored_parts
 from camac_dra.config.schema.resolver import Resolver, changed_options, storable_form
 from camac_dra.config.schema.scenarios import CURRENT_READING, dynamics_section
+from camac_dra.config.schema.third_party import KEYED_BY_NAME
 from camac_dra.config.schema.yaml_format import MAX_DEPTH, MAX_NODES, dump_yaml
 from camac_dra.config.validation import (
     checked,
@@ -315,7 +316,8 @@ def apply_overrides(data: Mapping[str, Any], overrides: Mapping[str, Any]) -> di
 
 
 def _set_path(data: dict[str, Any], path: str, value: Any) -> None:
-    *parents, last = path.split(".")
+    is_entry = path.startswith(tuple(f"environment.{name}." for name in KEYED_BY_NAME))
+    *parents, last = path.split(".", 2 if is_entry else -1)  # a name may have dots, as Machine.SAW has
     section = data
     walked = ""
     for name in parents:

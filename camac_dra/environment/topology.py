@@ -20,6 +20,7 @@ from camac_dra.config.schema.topology import TopologyKind, TopologyOptions
 from camac_dra.utils.customisation import Fixed, overridden_methods
 from camac_dra.utils.errors import TopologyError, check_amount, check_one_of
 from camac_dra.utils.logger import warn_once
+from camac_dra.utils.names import Names
 
 if TYPE_CHECKING:
     import networkx as nx
@@ -113,8 +114,8 @@ class Topology:
         - `tree`: the parent of agent i is (i - 1) // branching.
         - `geometric`: agents placed uniformly in the unit square and connected within `radius`, which grows
           by 10 % at a time until the graph is connected.
-        - `graphml`: read from a file whose nodes are the agents' names (as the ID, `label` or `name`) or the
-          numbers 0 to N - 1.
+        - `graphml`: read from a file whose nodes are matched to the agents by their ids, or else by their
+          `label` or `name`, or else by the numbers 0 to N - 1.
         - `edges`: no edges of its own.
 
         Any `edges` in the options are then added with `add_edge`. Numbers in them and in a file are the
@@ -134,7 +135,8 @@ class Topology:
         if kind == "fully_connected" and sides is None:
             topology._graph = None
         elif kind != "edges":
-            from camac_dra.environment.graphs import generate_graph, read_graphml, side_graph
+            from camac_dra.environment.graphml import read_graphml
+            from camac_dra.environment.graphs import generate_graph, side_graph
 
             if kind == "graphml":
                 edges, is_directed = read_graphml(options.file, list(agents), by_index)
@@ -144,8 +146,9 @@ class Topology:
             else:
                 topology._graph = generate_graph(kind, len(agents), options)
         named: dict[int | str, str] = dict(enumerate(agents)) if by_index else {}
+        ids = Names(agents if options.edges else ())
         for edge in options.edges:
-            a, b = (named.get(agent, str(agent)) for agent in edge.agents)
+            a, b = (named.get(agent) or ids.find(agent) or str(agent) for agent in edge.agents)
             topology.add_edge(a, b, edge.weight)
             if one_way:
                 topology.add_edge(b, a, edge.weight)

@@ -6,6 +6,8 @@ import numpy as np
 import pytest
 
 from camac_dra.config.schema.topology import TopologyOptions
+from camac_dra.config.validation import plain
+from camac_dra.environment.graphml import read_graphml
 from camac_dra.environment.topology import Topology
 from camac_dra.utils.errors import TopologyError
 
@@ -224,6 +226,59 @@ def test_graphml_nodes_are_matched_to_agents_by_name_label_or_number(tmp_path: P
     labelled.add_edge("x0", "x3")
     topology = Topology.generate("graphml", names(4), write_graphml(tmp_path / "c.graphml", labelled))
     assert topology.get_neighbors("agent_3") == ["agent_0", "agent_2"]
+
+
+def matched(tmp_path: Path, agents: list[str], nodes: dict[str, str | None]) -> list[str]:
+    """Return the agents along a file's path of ``nodes``, which map ids to labels."""
+    graph = nx.path_graph(nodes, nx.DiGraph)
+    nx.set_node_attributes(graph, {node: label for node, label in nodes.items() if label}, "label")
+    edges, _ = read_graphml(write_graphml(tmp_path / "path.graphml", graph).file, agents)
+    return [edges[0][0], *(target for _, target, _ in edges)]
+
+
+@pytest.mark.parametrize(
+    ("agents", "nodes", "expected"),
+    [
+        ("n1 n2 n0", {"n0": None, "n1": None, "n2": None}, "n0 n1 n2"),
+        ("a b c", {"c": "Cork", "a": "Ayr", "b": "Bath"}, "c a b"),
+        ("a b c", {"2": "Cork", "0": "None", "1": "None"}, "c a b"),
+        ("a b c", {"n0": "c", "n1": "a", "n2": "b"}, "c a b"),
+        ("a b c", {"n0": "2", "n1": "0", "n2": "1"}, "c a b"),
+        ("a b c", {"0": "1", "1": "2", "2": "3"}, "a b c"),
+        ("Ayr Ayr_2 Cork", {"2": "Cork", "0": "Ayr", "1": "Ayr"}, "Cork Ayr Ayr_2"),
+        ("a b c", {"c": None, "x": "a", "1": "Bath"}, "c a b"),
+        ("1 2 3", {"0": "1", "1": "2", "2": "3"}, "1 2 3"),
+    ],
+)
+def test_graphml_node_is_matched_by_id_then_label_then_number(tmp_path, agents, nodes, expected) -> None:
+    assert matched(tmp_path, agents.split(), nodes) == expected.split()
+
+
+@pytest.mark.parametrize(
+    ("nodes", "message"),
+    [
+        ({"a": "b", "b": "a", "c": None}, "its id is 'a', and its label is 'b'"),
+        ({"0": "c", "1": "a", "2": "bb"}, r"two nodes for 'c': '0' \(c\) and '2' \(bb\)"),
+    ],
+)
+def test_graphml_matches_that_disagree_are_refused(tmp_path, nodes, message) -> None:
+    with pytest.raises(TopologyError, match=message):
+        matched(tmp_path, list("abc"), nodes)
+
+
+def test_graphml_keeps_the_shortest_parallel_edge_and_no_loop(tmp_path: Path) -> None:
+    graph = nx.MultiGraph([(0, 1, {"weight": 2.0}), (1, 0, {"weight": 3.0}), (1, 1, {}), (1, 2, {})])
+    graph.graph["edge_default"] = {"weight": 5.0}
+    topology = Topology.generate("graphml", names(3), write_graphml(tmp_path / "zoo.graphml", graph))
+    assert (topology.edges.tolist(), topology.weights.tolist()) == ([[0, 1], [1, 2]], [2.0, 5.0])
+
+
+def test_edges_and_files_find_agents_whose_ids_are_cells(tmp_path: Path) -> None:
+    agents = [str(tuple(cell)) for cell in np.argwhere(np.ones((1, 3)))]  # NumPy's integers
+    grid = nx.grid_2d_graph(1, 3)
+    listed = options(edges=plain(list(grid.edges)))
+    for kind, given in (("edges", listed), ("graphml", write_graphml(tmp_path / "grid.graphml", grid))):
+        assert Topology.generate(kind, agents, given).edges.tolist() == [[0, 1], [1, 2]]
 
 
 def test_invalid_graphml_error_names_the_file(tmp_path: Path) -> None:

@@ -2,6 +2,7 @@
 
 import json
 import random
+from argparse import ArgumentParser
 from contextlib import closing
 
 import numpy as np
@@ -10,11 +11,14 @@ import pytest
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
 import camac_dra
-from camac_dra.config.config_loader import build_config
+from camac_dra.config.command_line import parse_arguments
+from camac_dra.config.config_loader import as_yaml, build_config
+from camac_dra.config.schema.yaml_format import parse_yaml
 from camac_dra.config.validation import dumped
 from camac_dra.deployment.runtime.deploy import Request, deploy
 from camac_dra.deployment.runtime.loop import Options
 from camac_dra.environment.third_party import ThirdPartyFactory
+from camac_dra.environment.third_party.conflicts import _weights
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.evaluation.third_party.comparison import run_baseline
 from camac_dra.utils.errors import CapabilityError, CheckpointError, ConfigurationError
@@ -74,6 +78,62 @@ def test_resources_of_any_kind_are_named_by_their_text():
         "resource_limits": {"(7, 1)": 2},
     }
     assert sum(applied([1, 1, 1], **settings)) == 2
+
+
+@pytest.mark.parametrize(
+    ("resource", "key"),
+    [
+        ((1, 2), (np.int64(1), np.int64(2))),
+        ((1, 2), "(np.int64(1), np.int64(2))"),  # as release 0.6.0 stored it
+        ((1, 2), "(1,2)"),
+        (np.float64(2), 2),
+        (frozenset([0, 8]), frozenset([8, 0])),
+    ],
+)
+def test_a_stored_limit_applies_however_its_key_was_spelled(resource, key, caplog):
+    stored = parse_yaml(as_yaml(make_config(resource_limits={key: 2})), "")["environment"]["resource_limits"]
+    env = make_env(claims=lambda env, agent, action: {resource: action}, resource_limits=stored)
+    for _ in range(4):
+        result = env.step(np.ones((1, 3), int))
+    assert result.episodes[0]["gave_way"] == pytest.approx(1 / 3)
+    assert not caplog.text
+
+
+@pytest.mark.parametrize(
+    ("words", "expected"),
+    [
+        (["--environment.resource_limits.(0.5,1)", "2"], {"(0.5,1)": 2}),
+        (["--environment.resource_limits.Machine.SAW", "2"], {"Machine.SAW": 2}),
+        (["--environment.resource_limits", "{(1, 1): 2, (1, (2, a)): 3}"], {"(1, 1)": 2, "(1, (2, a))": 3}),
+        (["--environment.resource_limits", "{!tuple [1, 1]: 2}"], {"(1, 1)": 2}),
+        (["--environment.resource_limits", "{}"], {}),
+    ],
+)
+def test_limits_on_the_command_line(words, expected):
+    _, overrides = parse_arguments(ArgumentParser(), words)
+    assert build_config({"environment": SECTION}, overrides).environment.resource_limits == expected
+
+
+@pytest.mark.parametrize("section", [SECTION, {"factory": CHARGERS, "max_episode_length": 4}, {}])
+def test_limits_may_be_empty(section, caplog):
+    config = build_config({"environment": {**section, "resource_limits": {}}})
+    assert build_config(parse_yaml(as_yaml(config), "")) == config
+    assert not caplog.text
+    if not section:
+        assert config.environment.capacities == {f"resource_{number}": 1000 for number in range(5)}
+
+
+def test_a_key_that_other_processes_cannot_know_is_refused():
+    with pytest.raises(
+        ConfigurationError, match=r"environment\.resource_limits: the key <object .* __repr__"
+    ):
+        make_config(resource_limits={object(): 2})
+
+
+def test_weights_find_agents_whose_ids_are_numpy_cells():
+    cells = [tuple(cell) for cell in np.argwhere(np.eye(3))]
+    for key in (cells[1], (1, 1), "(1,1)", str(cells[1])):
+        assert _weights(make_config(weights={key: 2}).environment.weights, cells).tolist() == [1, 2, 1]
 
 
 def test_a_function_that_ignores_the_action_still_has_a_winner():

@@ -257,6 +257,8 @@ class Config(Section):
         if self.environment.claims is not None:
             self._sync_aliases(TWO_NAMES[:1])
             return {}
+        if not self.environment.resource_limits:  # an empty mapping asks for nothing
+            self._reset("environment.resource_limits", "environment.factory")
         paths = [*(f"environment.{name}" for name in RESOLVER_SETTINGS), "coordination.conflict_resolver"]
         resets = [self._reset(path, "environment.factory") for path in paths]
         hint = "and no environment.claims, which says what an action claims"

@@ -114,7 +114,6 @@ class EnvironmentConfig(ThirdPartyProblem):
         lambda: {"cpu": 1000.0, "memory": 500.0, "bandwidth": 10000.0},
         "Set the pool's capacity per step for each resource, in any unit. Resources that are not listed get "
         "a capacity of 1000, or of 1 with claims.",
-        min_length=1,
     )
     max_episode_length: Count = setting(200, "Episodes are truncated (not terminated) after this many steps.")
     horizon: Count | None = setting(

@@ -120,8 +120,9 @@ def _keep_text(value: yaml.Node, node: Node | None) -> None:
             value.tag = TEXT
     elif isinstance(value, yaml.MappingNode):
         for key, entry in value.value:
-            key.tag = TEXT
-            _keep_text(entry, step_into(node, key.value))
+            if isinstance(key, yaml.ScalarNode):
+                key.tag = TEXT
+                _keep_text(entry, step_into(node, key.value))
     else:
         for index, entry in enumerate(value.value):
             _keep_text(entry, step_into(node, index))

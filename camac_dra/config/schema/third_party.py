@@ -12,9 +12,19 @@ from pydantic import (
     model_validator,
 )
 
-from camac_dra.config.schema.base import DOTTED, KEEPS_CODE, CodePath, Positive, Section, setting
+from camac_dra.config.schema.base import (
+    DOTTED,
+    KEEPS_CODE,
+    CodePath,
+    ContradictionError,
+    Positive,
+    Section,
+    setting,
+    shown,
+)
 from camac_dra.config.schema.conditions import If
 from camac_dra.config.schema.topology import SIMULATOR
+from camac_dra.utils.names import canonical_name, has_portable_name
 
 THIRD_PARTY_SETTINGS = (
     "factory",
@@ -37,6 +47,7 @@ GRAPH_SETTINGS = ("topology", "topology_options", "max_neighbors")
 CHANNEL_SETTINGS = ("message_loss", "message_delay")
 NEIGHBOUR_SETTINGS = ("observation_type", *GRAPH_SETTINGS, *CHANNEL_SETTINGS)
 RESOLVER_SETTINGS = ("mechanism", "resource_limits", "weights")  # these apply too with ``claims``
+KEYED_BY_NAME = ("resource_limits", "weights")  # their keys are resources or agents
 GYMNASIUM_ID = r"([\w.]+:)?([\w-]+/)?[\w.-]+-v\d+"  # module:namespace/name-v0
 INFO = "info/"  # precedes the keys of ``metrics`` among an episode's built-in metrics
 
@@ -48,6 +59,18 @@ def _check_factory(name: str) -> str:
             f"as rware-tiny-2ag-v2, got {name!r}"
         )
     return name
+
+
+def _by_name(setting: str, entries: Mapping[Any, Any]) -> dict[str, Any]:
+    """Return a setting's entries by the `canonical_name` of their keys."""
+    for key in entries:
+        if not has_portable_name(key):
+            rule = (
+                f"the key {shown(key)} is known only by its address, which differs in other processes and "
+                "when the run is opened. Give its class a __repr__, or use a string, a number or a tuple"
+            )
+            raise ContradictionError([(setting, rule)])
+    return {canonical_name(key): value for key, value in entries.items()}
 
 
 def _overlay(base: Any, top: Any) -> Any:
@@ -154,8 +177,8 @@ class ThirdPartyProblem(Section):
         """Accept a simulator's own agents and resources, such as numbers and tuples, as keys."""
         if not isinstance(data, Mapping) or data.get("claims") is None:
             return data
-        mappings = (name for name in RESOLVER_SETTINGS if isinstance(data.get(name), Mapping))
-        return {**data, **{name: {str(key): value for key, value in data[name].items()} for name in mappings}}
+        mappings = (name for name in KEYED_BY_NAME if isinstance(data.get(name), Mapping))
+        return {**data, **{name: _by_name(name, data[name]) for name in mappings}}
 
     @model_serializer(mode="wrap")
     def _serialize_applicable(self, handler: SerializerFunctionWrapHandler) -> dict[str, Any]:

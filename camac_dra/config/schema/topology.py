@@ -1,5 +1,6 @@
 """The communication graph: ``environment.topology`` and its options."""
 
+from enum import Enum
 from typing import Annotated, Any, Literal
 
 from pydantic import BeforeValidator, Field
@@ -17,6 +18,7 @@ from camac_dra.config.schema.base import (
     setting,
 )
 from camac_dra.config.schema.conditions import If
+from camac_dra.utils.names import respelled
 
 TopologyKind = Literal[
     "fully_connected", "ring", "grid", "random", "star", "tree", "geometric", "graphml", "edges"
@@ -37,10 +39,17 @@ def num_slots(num_agents: int, max_neighbors: int | None) -> int:
     return min(num_agents - 1, max_neighbors or MAX_NAMED_NEIGHBOURS)
 
 
+def _as_agent(value: Any) -> Any:
+    """Convert an agent's id that is a tuple or a member of an enum to text. A tuple may arrive as a list."""
+    if isinstance(value, list | tuple):
+        return respelled(repr(value))
+    return str(value) if isinstance(value, Enum) and not isinstance(value, int) else value
+
+
 class EdgeConfig(Section):
     """An edge of the topology."""
 
-    agents: list[Whole | Text] = Field(
+    agents: list[Annotated[Whole | Text, BeforeValidator(_as_agent)]] = Field(
         min_length=2,
         max_length=2,
         description="Give the two ends of the edge, by index (from 0) or by agent id.",

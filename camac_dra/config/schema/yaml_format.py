@@ -38,6 +38,18 @@ class _Loader(yaml.SafeLoader):
 
     yaml_implicit_resolvers: dict[Any, Any] = {}  # noqa: RUF012 (PyYAML copies it on the first addition)
 
+    def compose_mapping_node(self, anchor: Any) -> yaml.MappingNode:
+        """Read a mapping. In ``{(1, 2): 3}`` the key is ``(1, 2)``, although YAML ends a key at a comma."""
+        node = super().compose_mapping_node(anchor)
+        entries: list[tuple[yaml.Node, yaml.Node]] = []
+        for key, value in node.value:
+            if node.flow_style and entries and _is_open_key(*entries[-1]) and key.id == "scalar":
+                start, _ = entries.pop()
+                key = yaml.ScalarNode(TEXT, f"{start.value}, {key.value}", start.start_mark, key.end_mark)
+            entries.append((key, value))
+        node.value = entries
+        return node
+
     def construct_object(self, node: yaml.Node, deep: bool = False) -> Any:
         """Construct a node's value; if its text is invalid for its tag, raise an error with its position."""
         try:
@@ -74,6 +86,11 @@ class _Loader(yaml.SafeLoader):
         """Parse an integer. As in YAML 1.2, a leading zero does not mean octal; underscores are ignored."""
         text = str(self.construct_scalar(node)).replace("_", "")
         return parse_int(text, 0 if re.match("0[xo]", text) else 10)
+
+
+def _is_open_key(key: yaml.Node, value: yaml.Node) -> bool:
+    """Return whether a key without a value ends inside parentheses."""
+    return key.id == "scalar" and value.value == "" and key.value.count("(") > key.value.count(")")
 
 
 class _Dumper(yaml.SafeDumper):

@@ -19,6 +19,7 @@ from camac_dra.environment.allocation.claims import amounts_of
 from camac_dra.environment.allocation.custom import CustomMechanism, resolver_errors
 from camac_dra.environment.allocation.groups import Groups
 from camac_dra.environment.allocation.serving import lottery
+from camac_dra.utils.names import canonical_name
 
 BY_ARRIVAL = ("first_come", "whole")  # the mechanisms that read no weights
 _SLACK = 1.0 + 1e-7  # of a capacity, for amounts in float32
@@ -122,7 +123,7 @@ class Arbitration:
 
     def _grants_of_resolver(self, resolver: Resolver, claims: Claims) -> Claims:
         claimants = _claimants(claims, claims)
-        names = {resource: resource_name(resource) for resource in claimants}
+        names = {resource: canonical_name(resource) for resource in claimants}
         conflicts = [
             (self.agent_ids[agent], names[resource], claims[agent][resource], float(self.weights[agent]))
             for resource, agents in claimants.items()
@@ -206,17 +207,6 @@ class _Admission:
                 line.extend(other for resource in held.pop(agent) for other in claimants[resource])
             else:
                 _add(self._held, held[agent])
-
-
-def resource_name(resource: Hashable) -> str:
-    """Return the text by which settings and resolvers know a resource; NumPy's numbers print as Python's."""
-    return str(_without_numpy(resource))
-
-
-def _without_numpy(value: Hashable) -> Hashable:
-    if type(value) is tuple:
-        return tuple(map(_without_numpy, value))
-    return value.item() if isinstance(value, np.generic) else value
 
 
 def total_of(claims: Iterable[Claim]) -> Claim:
