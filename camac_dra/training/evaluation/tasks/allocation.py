@@ -79,7 +79,7 @@ class AllocationTask(Task):
         for each in (problem, problem.held_out()):
             dynamics_class(each).check_data(each)
         if problem.topology == "graphml":
-            from camac_dra.environment.graphs import check_two_way  # loads NetworkX
+            from camac_dra.environment.graphml import check_two_way  # loads NetworkX
 
             check_two_way(problem.topology_options.file, problem.agent_ids)
 
