@@ -19,6 +19,7 @@ from camac_dra.models.devices import device_of
 from camac_dra.models.dqn_agent import DQNAgent
 from camac_dra.models.policy_network import PolicyNetwork
 from camac_dra.models.value_networks import QNetwork
+from camac_dra.training.custom.dynamics import has_changed_attributes
 from camac_dra.utils.customisation import function_of, overridden_methods
 from camac_dra.utils.errors import ConfigurationError, ModelError
 
@@ -75,7 +76,8 @@ def find_core_change(core: VectorEnvironment) -> str | None:
     )
     unchanged = {
         "core": _is_plain(core, VectorEnvironment),
-        "core.dynamics": _is_plain(core.dynamics, dynamics_class(config)),
+        "core.dynamics": _is_plain(core.dynamics, dynamics_class(config))
+        and not has_changed_attributes(core),
         "core.rewarder": _is_plain(core.rewarder, Rewarder)
         and core.rewarder.credit == (config.credit or "individual"),
         "core.constraints": all(
