@@ -22,14 +22,17 @@ from camac_dra.models.acting import JointPolicy
 from camac_dra.models.checkpoint_config import checkpoint_and_config
 from camac_dra.models.policy_loading import load_policy, load_policy_for
 from camac_dra.models.run_status import find_run_directory
-from camac_dra.reporting.progress import make_display, show
+from camac_dra.reporting.progress import ResultTable, make_display, show
 from camac_dra.training.data_sizes import with_data_sizes
 from camac_dra.training.evaluation.comparison import run_evaluation
+from camac_dra.training.evaluation.result import ComparisonResult
 from camac_dra.training.evaluation.tasks.baselines import select_heuristics, start_baselines
 from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.persistence.output_folders import timestamped_folder
 from camac_dra.training.persistence.run_directory import REPORT
 from camac_dra.training.training_loop import Status
+from camac_dra.utils.advice import for_python
+from camac_dra.utils.calls import python_call
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.files import StrPath
 from camac_dra.utils.imports import check_not_importing
@@ -61,10 +64,12 @@ class Run:
     quiet: bool = field(default=False, repr=False)
 
     @cached_property
+    @python_call()
     def policy(self) -> JointPolicy:
         """The trained policy, whose ``act(observation, agent)`` returns an agent's action."""
         return load_policy(self.checkpoint, trust=self.config)
 
+    @python_call()
     def evaluate(self, overrides: Mapping[str, Any] | None = None) -> pd.DataFrame:
         """Compare the agents with their baselines, print the table, and return its figures by policy.
 
@@ -77,12 +82,15 @@ class Run:
         display = make_display(quiet=self.quiet)
         result = run_evaluation(policy, config, select_heuristics(config), self.folder, display)
         if not self.quiet:
-            show(result.table())
-        for caveat in [*policy.caveats, *[ONLINE_LEARNING_CAVEAT] * has_learned_online(self.checkpoint)]:
+            _show(result)
+        for caveat in policy.caveats:
             warn_once(caveat)
+        if has_learned_online(self.checkpoint):
+            warn_once(ONLINE_LEARNING_CAVEAT)
         figures = result.to_dict()
         return pd.json_normalize(figures.get("against_random", figures["rows"])).set_index("name")
 
+    @python_call()
     def deploy(
         self,
         agent: str | Callable[..., Agent] | None = None,
@@ -109,6 +117,7 @@ class Run:
         return deployed
 
 
+@python_call()
 def train(
     problem: Callable[..., Any] | Source = None,
     overrides: Mapping[str, Any] | None = None,
@@ -129,6 +138,7 @@ def train(
 
     Raises:
         ConfigurationError: a setting or the simulator is invalid. No folder is left.
+        ExitError: your code has called ``sys.exit``.
         TrainingDivergedError: a loss, gradients or weights are not finite.
         KeyboardInterrupt: a signal has stopped the training, after a checkpoint.
     """
@@ -152,12 +162,15 @@ def train(
             raise KeyboardInterrupt(f"stopped with a checkpoint in {folder}")
         comparison = experiment.compare(options.display)
         if not quiet:
-            show(comparison.table())
-            report = f"Report:      {folder / REPORT}\n" * (folder / REPORT).exists()
-            print(f"\n{report}Curves:      {module_command('tensorboard.main', '--logdir', folder)}\n{_NEXT}")
+            _show(comparison)
+            print()
+            if (folder / REPORT).exists():
+                print(f"Report:      {folder / REPORT}")
+            print(f"Curves:      {module_command('tensorboard.main', '--logdir', folder)}\n{_NEXT}")
         return Run(folder, experiment.best_checkpoint().absolute(), experiment.config, quiet)
 
 
+@python_call()
 def open_run(
     path: StrPath, overrides: Mapping[str, Any] | None = None, *, trust: bool = False, quiet: bool = False
 ) -> Run:
@@ -171,11 +184,21 @@ def open_run(
 
     Raises:
         CheckpointError: there is no checkpoint, or it names code that is not trusted.
-        ConfigurationError: a setting is invalid, or names code of another script or notebook.
+        ConfigurationError: a setting is invalid, or code of a script or notebook is not given again.
     """
     check_not_importing()
     checkpoint, config = _agents_and_config(path, None, overrides, trust=trust)
     return Run(find_run_directory(checkpoint) or checkpoint, checkpoint, config, quiet)
+
+
+def _show(comparison: ComparisonResult) -> None:
+    """Print a comparison, without the command that deploys a baseline."""
+    table = comparison.table()
+    if isinstance(table, ResultTable):
+        table.commands = ()
+    if isinstance(table.caption, str):
+        table.caption = for_python(table.caption)
+    show(table)
 
 
 def _agents_and_config(

@@ -19,6 +19,7 @@ from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.files import atomic_directory
 from camac_dra.utils.job_paths import find_earlier_output, is_temporary, persistent_output_path, runs_folder
 from camac_dra.utils.machine import permanent_objects
+from camac_dra.utils.process_state import preserve_torch
 
 if TYPE_CHECKING:
     from camac_dra.config.schema import Config
@@ -35,6 +36,7 @@ def prepare_session(*, quiet: bool) -> Display:
         from camac_dra.cluster.ray_session import quiet_ray
         from camac_dra.reporting.progress import make_display
 
+    preserve_torch()
     quiet_ray()
     return make_display(quiet=quiet)
 

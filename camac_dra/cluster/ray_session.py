@@ -30,7 +30,8 @@ from camac_dra.config.requirements import PROCESS, ResourceEstimate
 from camac_dra.config.schema import Config
 from camac_dra.utils.errors import CamacError, ConfigurationError
 from camac_dra.utils.machine import available_cores
-from camac_dra.utils.signals import HANGUP, as_ctrl_c
+from camac_dra.utils.process_state import set_log_level
+from camac_dra.utils.signals import HANGUP, as_ctrl_c, preserve_handlers
 
 if TYPE_CHECKING:
     from ray.tune import PlacementGroupFactory
@@ -83,23 +84,24 @@ def ray_session(
 
     from camac_dra.cluster.nodes import check_nodes
 
-    summary = None
-    if address is None:
-        needs = ResourceEstimate(processes * PROCESS)
-        needs.check_requirements(f"training.num_workers {processes}", check_memory=check_memory)
-        # Declare a logical CPU for every process, even with fewer cores; otherwise Ray would wait forever.
-        _start(max(processes + 1, available_cores()))
-    else:
-        summary = _connect(address, files, configs, code)
-    try:
-        # Once Ray runs, SIGTERM would abort the process with a dump.
-        with as_ctrl_c((signal.SIGTERM, *HANGUP)):
-            if summary is not None:
-                (say or logger.info)(summary)
-                check_nodes()
-            yield
-    finally:
-        ray.shutdown()
+    with preserve_handlers([signal.SIGTERM]):  # Ray replaces the handler, and never puts it back
+        summary = None
+        if address is None:
+            needs = ResourceEstimate(processes * PROCESS)
+            needs.check_requirements(f"training.num_workers {processes}", check_memory=check_memory)
+            # Declare a logical CPU for every process, even with fewer cores, or Ray would wait forever.
+            _start(max(processes + 1, available_cores()))
+        else:
+            summary = _connect(address, files, configs, code)
+        try:
+            # Once Ray runs, SIGTERM would abort the process with a dump.
+            with as_ctrl_c((signal.SIGTERM, *HANGUP)):
+                if summary is not None:
+                    (say or logger.info)(summary)
+                    check_nodes()
+                yield
+        finally:
+            ray.shutdown()
 
 
 def own_address(address: str | None) -> str | None:
@@ -118,8 +120,8 @@ def _start(num_cpus: int) -> None:
     except Exception as error:  # Ray raises plain Exception, for example if its processes start too slowly
         reason = _summarize_error(error).removesuffix(".")
         raise ConfigurationError(
-            f"Ray is needed for worker processes, but failed to start: {reason}. Run the `doctor` command "
-            "to diagnose this; Ray's logs are in /tmp/ray/session_latest/logs"
+            f"Ray is needed for worker processes, but failed to start: {reason}. To diagnose this, run "
+            "`python -m camac_dra.run doctor` in a terminal; Ray's logs are in /tmp/ray/session_latest/logs"
         ) from error
 
 
@@ -202,6 +204,6 @@ def quiet_ray() -> None:
     """Silence RLlib's deprecation warnings and Tune's tables. Errors are logged, except of lost actors."""
     os.environ.setdefault("RAY_AIR_NEW_OUTPUT", "0")
     for name in NOISY_LOGGERS:
-        logging.getLogger(name).setLevel(logging.ERROR)
+        set_log_level(name, logging.ERROR)
     for name in LOSS_LOGGERS:
-        logging.getLogger(name).setLevel(logging.CRITICAL)
+        set_log_level(name, logging.CRITICAL)

@@ -11,7 +11,15 @@ from camac_dra.config.config_loader import build_config, import_callable, import
 from camac_dra.config.schema import TWO_NAMES, Config
 from camac_dra.config.validation import plain
 from camac_dra.migrations.settings import drop_idle_resolver
-from camac_dra.utils.imports import CODE_SETTINGS, SCRIPT, ScriptPath, UntrustedName, importing_only
+from camac_dra.utils.imports import (
+    CODE_SETTINGS,
+    LOCAL,
+    SCRIPT,
+    ScriptPath,
+    UntrustedName,
+    importing_only,
+    is_defined_in_script,
+)
 from camac_dra.utils.job_paths import relocated_job_path
 from camac_dra.utils.upload.texts import map_paths
 from camac_dra.utils.upload.user_code import is_loaded_user_code
@@ -56,6 +64,28 @@ def with_script_code(config: Config) -> Config:
     for path in CODE_SETTINGS:
         if any(iter_strings(config.value_at(path))):
             config = _with_names(config, path, partial(attach, setting=path))
+    return config
+
+
+def without_script_code(
+    config: Config, overrides: Mapping[str, Any] | None, trust: Trust, *, keep_networks: bool
+) -> Config:
+    """Return a `stored_config` whose names in ``__main__`` lead nowhere, unless they are given again.
+
+    By now such a name may hold another object: a loop's next one, an edited cell's, or another script's.
+    With ``keep_networks``, a model's class is still found under its own name, though not under a variable's.
+    """
+
+    def detach(name: str, setting: str) -> str:
+        if isinstance(name, ScriptPath) or not name.startswith(SCRIPT) or name.startswith(LOCAL):
+            return name
+        if keep_networks and setting.startswith("model.") and is_defined_in_script(name):
+            return name
+        return type(name)(LOCAL + name.removeprefix(SCRIPT))  # an `UntrustedName` stays one
+
+    stored = untrusted_code(config, overrides, trust if isinstance(trust, Config) else False)
+    for path in CODE_SETTINGS.keys() & stored.keys():
+        config = _with_names(config, path, partial(detach, setting=path))
     return config
 
 

@@ -10,7 +10,6 @@ import errno
 import io
 import os
 import sys
-import traceback
 import unicodedata
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -20,8 +19,11 @@ from typing import Any
 from camac_dra.config.schema.catalog import nearest, settings
 from camac_dra.config.schema.reading import read_value
 from camac_dra.utils import shell
+from camac_dra.utils.advice import CALLER
 from camac_dra.utils.errors import CamacError, ConfigurationError, OutputError, did_you_mean
+from camac_dra.utils.exits import reporting_exits
 from camac_dra.utils.job_paths import persistent_output_path, submitted_script
+from camac_dra.utils.process_state import preserved_process
 from camac_dra.utils.signals import HANGUP, as_ctrl_c
 from camac_dra.utils.streams import TolerantStream, tolerant_output
 from camac_dra.utils.urls import redact
@@ -145,6 +147,7 @@ def run_command(command: Callable[[], int]) -> int:
     The exit code is 0 only if the command finished and its results were written. A `CamacError` is printed to
     standard error as one message, and its ``exit_code`` is returned. If a signal stops the command, the exit
     code is 128 plus the signal number. Any other exception is a bug and propagates with its traceback.
+    An exit in the user's code is an `ExitError`, and the process is restored as by `preserved_process`.
 
     If a write to standard output or standard error fails, the command keeps running. A failed write to
     standard output does make the exit code non-zero, unless the cause is a closed pipe (``| head``, ``>&-``).
@@ -155,7 +158,8 @@ def run_command(command: Callable[[], int]) -> int:
             stream.reconfigure(errors=ASCII_FALLBACK)
     with tolerant_output() as stdout, as_ctrl_c(HANGUP) as signals:
         try:
-            code = command()
+            with CALLER.set("command"), preserved_process(), reporting_exits():
+                code = command()
         except CamacError as error:
             _print_error(f"error: {error}")
             return error.exit_code
@@ -167,21 +171,12 @@ def run_command(command: Callable[[], int]) -> int:
                 raise
             _print_error("error: a file cannot be written because the disk is full")
             return OutputError.exit_code
-        except SystemExit as error:
-            if not error.code and (code := _early_exit_code(error) or _stdout_exit_code(stdout)):
+        except SystemExit as error:  # as after --help
+            if not error.code and (code := _stdout_exit_code(stdout)):
                 return code
             raise
         output_code = _stdout_exit_code(stdout)
         return code or output_code
-
-
-def _early_exit_code(error: SystemExit) -> int:
-    """Return 0 after argparse's ``sys.exit(0)``. Any other caller left work unfinished, which is an error."""
-    frame, line = list(traceback.walk_tb(error.__traceback__))[-1]
-    if frame.f_globals is vars(argparse):
-        return 0
-    _print_error(f"error: {frame.f_code.co_filename}, line {line}, called exit() before the command finished")
-    return 1
 
 
 def _stdout_exit_code(stdout: TolerantStream) -> int:

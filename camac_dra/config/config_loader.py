@@ -30,10 +30,12 @@ from camac_dra.config.validation import (
     validated,
 )
 from camac_dra.migrations.settings import pin_reading_version
+from camac_dra.utils.advice import CALLER
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.imports import (
     CODE_SETTINGS,
     FUNCTIONS,
+    LOCAL,
     SCRIPT,
     ScriptPath,
     check_importable,
@@ -42,7 +44,6 @@ from camac_dra.utils.imports import (
 )
 from camac_dra.utils.logger import warn_once
 
-COMMAND_LINE = "command line"
 _CLAIMS, _LIMITS = "environment.claims", "environment.resource_limits"
 # Mappings of options, and the setting that names the code that takes them.
 _OPTIONS = {options: code for code, paths in CODE_SETTINGS.items() for options in paths} | {
@@ -153,9 +154,8 @@ def build_config(
     if overrides:
         data = apply_overrides(as_dict(data) if isinstance(data, Config) else data, overrides)
         replaced = {path for path in origin.places for override in overrides if is_within(path, override)}
-        origin = Origin(
-            origin.name, {**origin.places, **dict.fromkeys({*replaced, *overrides}, COMMAND_LINE)}
-        )
+        place = "command line" if CALLER.get() == "command" else "overrides"
+        origin = Origin(origin.name, {**origin.places, **dict.fromkeys({*replaced, *overrides}, place)})
 
     def is_inherited(path: str) -> bool:
         names = next((pair for pair in TWO_NAMES if path in pair), (path,))
@@ -219,7 +219,7 @@ def _apply_size(data: Mapping[str, Any], origin: Origin, size: str | None) -> tu
     if not isinstance(sizes.get(size), Mapping):
         known = ", ".join(sizes) or "none are defined"
         raise ConfigurationError(
-            f"--size: must be a name from the `sizes` section of {origin.name or 'the --config file'}, got "
+            f"--size: must be a name from the `sizes` section of {origin.name or 'the configuration'}, got "
             f"{size!r}. Available sizes: {known}"
         )
     return _overlaid(unsized, origin, f"sizes.{size}", sizes[size])
@@ -409,7 +409,7 @@ def describe_unsaved_code(setting: str) -> str:
     return (
         f"the function set as {setting} cannot be imported. Move the function to an importable module. A "
         "ConflictResolver with arguments must be a variable there. Then pass "
-        f"--{setting} MODULE.FUNCTION to the 'evaluate' and 'deploy' commands"
+        f"--{setting} MODULE.FUNCTION to evaluate or deploy the agents"
     )
 
 
@@ -503,14 +503,13 @@ def import_callable(path: str, setting: str) -> Callable[..., Any]:
     except Exception as error:  # importing third-party code can raise anything, even SyntaxError
         if path.startswith(SCRIPT):
             raise ConfigurationError(
-                f"{setting}: cannot import {path}, because it was defined in a script or notebook. "
-                "Other processes can import code only from modules. Move the definition into a module and "
-                f"set {setting} to the new dotted path, or give the object again among the overrides of "
-                "camac_dra.open_run"
+                f"{setting}: cannot import {path.replace(LOCAL, SCRIPT)}, because it was defined in a script "
+                "or notebook, and a run stores only its name. Give the object again among the overrides of "
+                f"camac_dra.open_run, or move it into a module and set {setting} to the new dotted path"
             ) from error
         raise ConfigurationError(
             f"{setting}: cannot import {path!r} ({type(error).__name__}: {error}). Pass the dotted path of "
-            "an importable function or class, and run the command in the folder that holds its module"
+            "an importable function or class, and work in the folder that holds its module"
         ) from error
     if isinstance(resolved, ModuleType):
         names = [key for key, value in vars(resolved).items() if callable(value) and key[0] != "_"]

@@ -12,11 +12,13 @@ from camac_dra.deployment.runtime.deploy import Request, deploy
 from camac_dra.deployment.runtime.deployment import Options
 from camac_dra.deployment.runtime.report import Deployed
 from camac_dra.models.checkpoint_config import checkpoint_and_config
+from camac_dra.utils.calls import python_call
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.files import StrPath
 from camac_dra.utils.imports import portable_path
 
 
+@python_call()
 def deploy_agent(
     agent: str | Callable[..., Agent] | None,
     checkpoint: StrPath | None = None,

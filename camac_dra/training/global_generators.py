@@ -13,7 +13,8 @@ def seed_global_generators(seed: int) -> None:
     """Seed the global random generators of Python, NumPy and torch."""
     random.seed(seed)
     np.random.seed(seed)  # noqa: NPY002
-    torch.manual_seed(seed)
+    torch.default_generator.manual_seed(seed)
+    torch.cuda.manual_seed_all(seed)  # torch.manual_seed would also seed devices that no run uses
 
 
 def global_generators() -> dict[str, Any]:

@@ -47,9 +47,11 @@ from camac_dra.training.custom.overrides import (
 from camac_dra.training.environments import vector_factory
 from camac_dra.training.evaluation.comparison import held_out_measures
 from camac_dra.training.evaluation.episodes import evaluate, selection_seed, validation_episodes
+from camac_dra.training.global_generators import seed_global_generators
 from camac_dra.training.metrics import LEARNER_METRICS, RECENT_EPISODES, MetricsTracker, Row, team_reward
 from camac_dra.training.training_loop import Status, TrainingLoop
 from camac_dra.training.worker_check import check_workers
+from camac_dra.utils.calls import python_call
 from camac_dra.utils.customisation import overridden_methods, same_objects
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelError, check_integer
 from camac_dra.utils.files import StrPath
@@ -71,14 +73,17 @@ class Trainer:
     trainer also sets ``env`` to use the same agreement protocol as the copies.
 
     If ``env`` has custom behaviour that cannot be rebuilt from its configuration, such as an overridden or
-    wrapped ``step``, training and evaluation run directly on ``env``. Running directly is slower, uses no
-    workers, and ends the episode that ``env`` is in. If a custom ``step`` changes the rewards, agents learn
-    from the changed rewards.
+    wrapped ``step`` or a changed attribute of ``env.core.dynamics``, training and evaluation run directly on
+    ``env``. Running directly is slower, uses no workers, and ends the episode that ``env`` is in. If a custom
+    ``step`` changes the rewards, agents learn from the changed rewards.
 
     The network architecture and the observation scaling come from the model, and all agents share one policy.
     All other training settings come from the configuration. With ``early_stopping``, the model is evaluated
     every ``evaluation_interval`` iterations, and training stops after ``early_stopping_patience`` episodes
     without improvement. ``time_limit`` applies separately to each call of `train`.
+
+    During a call, the global random generators follow from the configuration's seeds. The caller's own states
+    are restored afterwards.
 
     Attributes:
         env: the environment passed in. If another one is assigned, training runs directly on it.
@@ -88,6 +93,7 @@ class Trainer:
         episodes, env_steps: the number of training episodes and steps so far.
     """
 
+    @python_call()
     def __init__(self, env: Environment, model: BaseModel, config: Mapping[str, Any] | Config) -> None:
         """Set up training, without running any episodes.
 
@@ -187,6 +193,7 @@ class Trainer:
 
     # Training
 
+    @python_call()
     def train(self, num_episodes: int, num_steps: int | None = None) -> Series:
         """Train for ``num_episodes`` episodes, and return this call's per-episode metrics by name.
 
@@ -251,6 +258,7 @@ class Trainer:
                 f"training.early_stopping uses score(), not {name}.evaluate(). Override score() too"
             )
 
+    @python_call()
     def train_episode(self) -> dict[str, float]:
         """Train on one episode, and return its reward, loss and metrics by name.
 
@@ -276,6 +284,8 @@ class Trainer:
             total: the length of the hyperparameter schedules, in episodes.
             env_steps: the position at which the schedules start, in environment steps.
         """
+        progress = [self.config.training.seed, self.env_steps]  # so that every call draws other numbers
+        seed_global_generators(int(np.random.SeedSequence(progress).generate_state(1)[0]))
         algorithm = self._algorithm or self._make_algorithm(length, round_size, total)
         algorithm.counters.env_steps = env_steps
         self._learner.set_schedules(env_steps)
@@ -359,6 +369,7 @@ class Trainer:
 
     # Evaluation
 
+    @python_call()
     def evaluate(self, num_episodes: int, *, action_mode: str | None = None) -> dict[str, float]:
         """Run the model on held-out episodes, and return the mean of each metric over those episodes.
 
@@ -384,6 +395,7 @@ class Trainer:
         )
         seed = self.config.training.evaluation_seed
         policy = self._policy_for(action_mode or self._better_mode())
+        seed_global_generators(seed)
         with self._on_learner_device():
             if self._change:
                 with held_out_data(self.env.core):
@@ -394,6 +406,7 @@ class Trainer:
             self.metrics_tracker.set_value(f"evaluation/{name}", value)
         return metrics
 
+    @python_call()
     def score(self) -> float:
         """Return the validation score used for ``early_stopping``.
 
@@ -414,6 +427,7 @@ class Trainer:
         return self._action_mode or MOST_LIKELY
 
     def _score_of(self, policy: JointPolicy) -> float:
+        seed_global_generators(self.config.training.seed)
         if not self._change:
             return float(held_out_measures(self.config, policy)["score"])
         episodes = validation_episodes(self.config)
@@ -445,6 +459,7 @@ class Trainer:
 
     # Checkpoints
 
+    @python_call()
     def save_checkpoint(self, path: StrPath) -> None:
         """Save the weights, optimiser, configuration and metrics to the folder ``path``.
 
@@ -483,6 +498,7 @@ class Trainer:
         for setting in unimportable_functions(self.config):
             warn_once(f"{path}: {describe_unsaved_code(setting)}")
 
+    @python_call()
     def load_checkpoint(self, path: StrPath) -> None:
         """Resume from a checkpoint that `save_checkpoint` wrote for the same kind of model and environment.
 

@@ -39,6 +39,12 @@ class FactoryError(ConfigurationError):
     """A third-party environment cannot be imported, or its constructor has raised an exception."""
 
 
+class ExitError(ConfigurationError):
+    """The user's code has called ``sys.exit``, or raised `SystemExit`."""
+
+    exit_code = 1
+
+
 class WorkerStartError(ConfigurationError):
     """A worker process cannot build its environment or its model, for example for lack of a file."""
 

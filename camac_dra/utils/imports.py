@@ -41,6 +41,7 @@ FUNCTIONS = (
     ("coordination", "conflict_resolver"),
 )
 SCRIPT = "__main__."  # prefix of the path of a class or function in a script or notebook
+LOCAL = f"{SCRIPT}_local."  # prefix of a path that leads nowhere, so that its code must be given again
 HOW_TO_TRUST = "To trust the whole checkpoint, pass --trust (in Python: trust=True)"
 _PACKAGE = "camac_dra."
 
@@ -76,17 +77,19 @@ def portable_path(code: Callable[..., Any]) -> str:
         module = getattr(sys.modules["__main__"].__spec__, "name", "__main__")  # its own with python -m
         return ScriptPath.of(f"{module}.{path.removeprefix(SCRIPT)}", code)
     name = re.sub(r"\W", "", getattr(getattr(code, "func", code), "__name__", type(code).__name__))
-    # Nothing importable has the fallback's path.
-    return ScriptPath.of(_assigned_path(code) or f"{SCRIPT}_local.{name}", code)
+    return ScriptPath.of(_assigned_path(code) or f"{LOCAL}{name}", code)
 
 
 def _assigned_path(code: Callable[..., Any]) -> str | None:
     """Return where a module stores a callable, such as a class from ``make_multi_agent``.
 
-    Ray's own modules come first, since every node has them, and the script comes last.
+    Ray's own modules come first, since every node has them, and the script comes last. A module whose top
+    level is still running counts as the script, because its variables may yet change.
     """
+    stack = traceback.walk_stack(sys._getframe())
+    running = {frame.f_globals.get("__name__") for frame, _ in stack if frame.f_code.co_name == "<module>"}
     paths = [  # a module comes after those that it has imported
-        f"{module_name}.{name}"
+        f"{LOCAL}{name}" if module_name in running - {"__main__"} else f"{module_name}.{name}"
         for module_name, module in list(sys.modules.items())
         for name, value in list(getattr(module, "__dict__", {}).items())
         if value is code and name.strip("_")  # a prompt keeps its last results in _ and __
@@ -166,6 +169,14 @@ def check_not_importing() -> None:
         raise ConfigurationError(
             'its module calls camac_dra when it is imported. Put the call under `if __name__ == "__main__":`'
         )
+
+
+def is_defined_in_script(path: str) -> bool:
+    """Return whether ``path`` is the own name of a class or function of this script, and not a variable's."""
+    try:
+        return f"{SCRIPT}{_resolve(path).__qualname__}" == path
+    except ImportError, AttributeError:
+        return False
 
 
 def is_at_path(value: object, path: str) -> bool:

@@ -43,7 +43,7 @@ class _Loader(yaml.SafeLoader):
         node = super().compose_mapping_node(anchor)
         entries: list[tuple[yaml.Node, yaml.Node]] = []
         for key, value in node.value:
-            if node.flow_style and entries and _is_open_key(*entries[-1]) and key.id == "scalar":
+            if entries and _is_open_key(*entries[-1]) and node.flow_style and isinstance(key.value, str):
                 start, _ = entries.pop()
                 key = yaml.ScalarNode(TEXT, f"{start.value}, {key.value}", start.start_mark, key.end_mark)
             entries.append((key, value))
@@ -90,7 +90,7 @@ class _Loader(yaml.SafeLoader):
 
 def _is_open_key(key: yaml.Node, value: yaml.Node) -> bool:
     """Return whether a key without a value ends inside parentheses."""
-    return key.id == "scalar" and value.value == "" and key.value.count("(") > key.value.count(")")
+    return isinstance(key.value, str) and value.value == "" and key.value.count("(") > key.value.count(")")
 
 
 class _Dumper(yaml.SafeDumper):

@@ -39,8 +39,7 @@ LEARNED = "learned"  # in the deployment's log folder
 ONLINE_LEARNING_CAVEAT = (
     "These agents kept learning during a deployment. If that deployment covered the same period as this "
     "evaluation, the data is no longer held out. In that case, the results for both the frozen and the "
-    "learning agents are too optimistic. For a fair test, run the init command on newer tables. Then pass "
-    "the resulting file to the evaluate command as --config."
+    "learning agents are too optimistic. For a fair test, evaluate them on newer tables."
 )
 _DECISIONS_KEY = "online_decisions"  # in a checkpoint's metrics
 _ABSENT_KEY = "online_absent"  # in a checkpoint's state

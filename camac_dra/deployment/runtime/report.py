@@ -52,7 +52,7 @@ class LearningResult:
         )
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, repr=False)
 class Deployed:
     """The result of a deployment."""
 
@@ -68,6 +68,14 @@ class Deployed:
     makes_schedules: bool = False  # whether the problem is a shop, finished or not
     data_notes: Sequence[str] = ()  # on how the user's orders were read
     cut_off: CutOff | None = None  # in a third-party environment
+
+    def __repr__(self) -> str:
+        """Return the main figures in one line, since a notebook prints a cell's result."""
+        summary = self.summary
+        return (
+            f"{type(self).__name__}(decisions={summary.decisions}, reward={summary.reward:.6g}, "
+            f"episodes={len(summary.episodes)}, finished={self.finished})"
+        )
 
     @property
     def finished(self) -> bool:
