@@ -100,6 +100,10 @@ class JointPolicy:
         self.action_mode = action_mode
         self.memory: torch.Tensor | None = None  # (B, N, M) hidden state of recurrent networks
 
+    def __repr__(self) -> str:
+        fields = f"name={self.name!r}, networks={len(self.actors)}, action_mode={self.action_mode!r}"
+        return f"{type(self).__name__}({fields})"
+
     @property
     def forecasts(self) -> bool:
         """Whether the agents bid from forecasts, which they share with the others in the same call."""

@@ -292,7 +292,7 @@ def _build_from_class(
     for tried_shape in dict.fromkeys((image_shape or shape, shape)):
         with torch.random.fork_rng(devices=[], enabled=seed is not None):
             if seed is not None:
-                torch.manual_seed(seed)
+                torch.default_generator.manual_seed(seed)
             try:
                 torso = ModelTorso(make(**options), outputs, None if tried_shape == shape else tried_shape)
                 _try_network(torso, shape)

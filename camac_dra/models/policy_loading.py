@@ -12,7 +12,13 @@ import numpy as np
 import torch
 from gymnasium import spaces
 
-from camac_dra.config.code_settings import Trust, stored_config, untrusted_code, with_loaded_code_trusted
+from camac_dra.config.code_settings import (
+    Trust,
+    stored_config,
+    untrusted_code,
+    with_loaded_code_trusted,
+    without_script_code,
+)
 from camac_dra.config.config_loader import import_callable, is_within, raw_value, with_placeholders
 from camac_dra.config.schema import Config, EnvironmentConfig
 from camac_dra.config.schema.algorithms import spec_for
@@ -45,11 +51,13 @@ from camac_dra.models.team import PolicyMapping
 from camac_dra.models.transfer import network_of, transferred_team
 from camac_dra.models.version_1 import reporting_inexact_migration
 from camac_dra.utils import shell
+from camac_dra.utils.calls import python_call
 from camac_dra.utils.errors import CheckpointError, ModelError
 from camac_dra.utils.files import StrPath
 from camac_dra.utils.imports import CODE_SETTINGS, HOW_TO_TRUST
 
 
+@python_call()
 def load_policy(path: StrPath, *, trust: Trust = False) -> JointPolicy:
     """Load a policy from a file or folder. Its ``act(observation)`` returns the action for one observation.
 
@@ -160,6 +168,7 @@ def _named_class(kind: str) -> Any:
     return None if spec.standard_actor else import_callable(spec.learner, "model.type")
 
 
+@python_call()
 def load_policy_for(
     path: StrPath, problem: EnvironmentConfig, *, trust: Trust = False, env: Any = None
 ) -> JointPolicy:
@@ -370,7 +379,8 @@ def saved_config(
     needed = {path: code for path, code in untrusted.items() if not any(is_within(path, s) for s in unused)}
     if needed:
         raise CheckpointError(f"{name}: {_refusal(needed)}")
-    return with_loaded_code_trusted(config, untrusted)
+    config = with_loaded_code_trusted(config, untrusted)
+    return without_script_code(config, overrides, trust, keep_networks="environment" in unused)
 
 
 def _refusal(untrusted: Mapping[str, Any]) -> str:
