@@ -15,6 +15,7 @@ from ray.rllib.env.multi_agent_env_runner import MultiAgentEnvRunner
 
 from camac_dra.rllib.internals import watch_remote_results
 from camac_dra.utils.errors import CamacError, TrainingDivergedError
+from camac_dra.utils.exits import reporting_exits
 
 
 class OtherLearnerError(TrainingDivergedError):
@@ -35,7 +36,8 @@ class ReportingEnvRunner(MultiAgentEnvRunner):
 
 def _result_or_error(func: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
     try:
-        return func(*args, **kwargs)
+        with reporting_exits():
+            return func(*args, **kwargs)
     except CamacError as error:
         return error
     except RuntimeError as error:  # RLlib wraps exceptions from the environment's step

@@ -31,6 +31,7 @@ from camac_dra.rllib.failures import on_learners
 from camac_dra.training.rollout.worker_pool import STOP_TIMEOUT
 from camac_dra.training.worker_start import local_failure
 from camac_dra.utils.errors import CamacError, CapabilityError, WorkerStartError
+from camac_dra.utils.exits import reporting_exits
 
 
 def learners_sample(config: AlgorithmConfig) -> bool:
@@ -89,7 +90,8 @@ def on_samplers[Result](algorithm: Algorithm, call: Callable[[Sampler], Result])
 
     def result_or_error(learner: Any) -> Any:
         try:
-            return call(learner.sampler)
+            with reporting_exits():
+                return call(learner.sampler)
         except CamacError as error:
             return error
         except Exception:  # noqa: BLE001 (RLlib would drop this learner, and the others would wait for it)

@@ -20,6 +20,7 @@ from ray.rllib.env.env_runner_group import EnvRunnerGroup
 from camac_dra.rllib.failures import ReportingEnvRunner, on_learners, raise_reported_errors
 from camac_dra.rllib.learners import MaskedLoss, Resumable
 from camac_dra.utils.errors import CamacError, ConfigurationError, TrainingDivergedError
+from camac_dra.utils.exits import reporting_exits
 
 PROBE_TIMEOUT = 2.0  # seconds that the env runners that are down may delay the return of another
 
@@ -37,7 +38,8 @@ class _StrictLearner(Resumable, MaskedLoss):
 
     def _update(self, batch: dict[str, Any]) -> tuple[Any, Any, Any]:
         try:
-            return super()._update(batch)
+            with reporting_exits():
+                return super()._update(batch)
         except Exception as error:  # noqa: BLE001 (raised by `raise_learner_failure`)
             self.failure = self.failure or error
             return {}, {}, {}

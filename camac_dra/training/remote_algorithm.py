@@ -20,6 +20,7 @@ from camac_dra.training.initial_agents import InitialAgents
 from camac_dra.training.metrics import Counters
 from camac_dra.training.worker_start import constructor_failure, remote_failure
 from camac_dra.utils.errors import ClusterError, ConfigurationError, FactoryError, WorkerStartError
+from camac_dra.utils.exits import reporting_exits
 from camac_dra.utils.logger import LogCollector, emit_records
 from camac_dra.utils.time_limit import seconds_left, time_limit
 
@@ -114,7 +115,7 @@ class _Host:
         self._log = LogCollector()
 
     def call(self, method: str, arguments: tuple[Any, ...], seconds: float, stopping: bool) -> Any:
-        with time_limit(seconds):
+        with time_limit(seconds), reporting_exits():
             if method == "start":
                 result = self._start(*arguments)
             else:

@@ -13,6 +13,7 @@ from camac_dra.cluster.ray_session import in_short
 from camac_dra.cluster.ray_settings import ensure_ray
 from camac_dra.training.worker_start import constructor_failure
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.exits import with_reported_exits
 
 START_TIMEOUT = 600.0  # seconds to wait for a worker to start
 SAMPLE_TIMEOUT = 600.0  # maximum seconds to wait for a fragment
@@ -45,7 +46,9 @@ class WorkerPool:
         """
         ensure_ray()
         free = math.floor(free_resources({"CPU": count}, FREE_CORES_TIMEOUT)["CPU"])
-        self._worker_class = ray.remote(num_cpus=1, scheduling_strategy="SPREAD")(worker_class)
+        self._worker_class = ray.remote(num_cpus=1, scheduling_strategy="SPREAD")(
+            with_reported_exits(worker_class)
+        )
         self._arguments = arguments  # sent by value: Ray may try to fetch a shared object from a lost node
         self._pings: dict[ray.ObjectRef, int] = {}  # of workers that are starting or down, with their index
         self._down: dict[int, float] = {}  # start time of each outage, by index
