@@ -26,6 +26,7 @@ from tensorboard.compat.proto.summary_pb2 import Summary
 from tensorboard.summary.writer.record_writer import RecordWriter
 from torch.utils.tensorboard import summary
 
+from camac_dra.utils.advice import for_caller
 from camac_dra.utils.files import output_errors
 from camac_dra.utils.signals import HANGUP, handling
 from camac_dra.utils.streams import TolerantStream
@@ -77,7 +78,7 @@ class Display:
     def say(self, text: str) -> None:
         """Print a status message."""
         if self._stream is not None:
-            self._stream.write(f"{text}\n")
+            self._stream.write(f"{for_caller(text)}\n")
             self._stream.flush()
 
 
@@ -131,7 +132,7 @@ class BarDisplay(Display):
 
     def say(self, text: str) -> None:
         """Write a line above the bar."""
-        self._console.print(text, markup=False, soft_wrap=True)
+        self._console.print(for_caller(text), markup=False, soft_wrap=True)
 
 
 def make_display(*, quiet: bool) -> Display:

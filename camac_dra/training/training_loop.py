@@ -2,8 +2,8 @@
 
 import math
 import time
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractContextManager, suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import asdict, replace
 from enum import Enum
 from functools import cached_property
@@ -60,6 +60,7 @@ from camac_dra.utils.errors import (
     WorkerStartError,
     counted,
 )
+from camac_dra.utils.exits import reporting_exits
 from camac_dra.utils.logger import warn_once
 from camac_dra.utils.time_limit import TimeLimit, duration, time_limit
 
@@ -246,6 +247,7 @@ class TrainingLoop:
                 time_limit(math.inf) as self._limit,
                 StopRequest(self._on_stop_signal) as stop,
                 spread_over(self.algorithm, self.config),
+                self._recording_failure(),
             ):
                 if not counters.iterations:
                     self._preview(0)
@@ -279,6 +281,17 @@ class TrainingLoop:
         if status is not Status.INTERRUPTED:
             self._warn_if_too_short_for_workers()
         return status
+
+    @contextmanager
+    def _recording_failure(self) -> Iterator[None]:
+        """Mark the run as failed after any error in the block, including an exit in the user's code."""
+        try:
+            with reporting_exits():
+                yield
+        except Exception:
+            with suppress(OutputError):
+                self._write_metrics(Status.FAILED)
+            raise
 
     def _save(self) -> None:
         checkpoint = self.snapshot()
