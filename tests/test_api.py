@@ -2,6 +2,8 @@
 
 import json
 import os
+import random
+import re
 import signal
 import subprocess
 import sys
@@ -17,9 +19,13 @@ import torch
 
 import camac_dra
 from camac_dra.config.config_loader import build_config
+from camac_dra.models import load_policy
 from camac_dra.run import main
-from camac_dra.utils.errors import CheckpointError, ConfigurationError
+from camac_dra.training.algorithms.ppo import PPO
+from camac_dra.utils.errors import CheckpointError, ConfigurationError, ExitError
+from camac_dra.utils.imports import portable_path
 from tests import notebook
+from tests.process_state import process_state
 
 pytestmark = pytest.mark.slow
 
@@ -77,6 +83,7 @@ def test_training_ends_with_the_files_and_the_next_step(tmp_path, capsys):
     report, curves, step = captured.out.splitlines()[-3:]
     assert report == f"Report:      {run.folder / 'report.html'}"
     assert "--logdir" in curves
+    assert "camac_dra.run" not in captured.out  # the baseline leads, and only a command deploys one
     assert "run.deploy()" in step
 
 
@@ -212,12 +219,13 @@ def test_code_of_a_notebook_reaches_workers_and_actors(trainer, cell, train):
     run = train(cell.Lamps, **talking, **{"training.num_workers": 1, "training.trainer": trainer})
     deployed = run.deploy(steps=6, agents_per_actor=3)
     assert deployed.summary.decisions == 6
+    assert re.fullmatch(r"\w+\(decisions=6, reward=\d+, episodes=1, finished=True\)", repr(deployed))
     assert len(list(run.folder.glob("deployed_*/decisions.csv"))) == 1
 
 
 @pytest.mark.usefixtures("ray_cluster")
 def test_agent_of_a_notebook_acts_in_its_simulator(cell, train, tmp_path):
-    run = camac_dra.open_run(train(cell.Lamps).folder, trust=True, quiet=True)
+    run = camac_dra.open_run(train(cell.Lamps).folder, {FACTORY: cell.Lamps}, quiet=True)
     nobody = {"environment.topology": lambda env, agent: []}
     for overrides, reward in ((None, 15), (nobody, 0)):
         deployed = run.deploy(
@@ -235,10 +243,110 @@ def test_code_of_a_module_that_python_m_runs_is_stored_under_that_name(cell):
 
 
 @pytest.mark.parametrize("trainer", ["own", "rllib"])
-def test_training_uses_the_configured_threads(trainer, train):
-    before = torch.get_num_threads()
-    try:
-        train(notebook.Lamps, **{"training.trainer": trainer, "training.torch_threads": before + 1})
-        assert torch.get_num_threads() == before + 1
-    finally:
-        torch.set_num_threads(before)
+def test_training_uses_the_configured_threads_and_restores_the_process(trainer, train):
+    class Counting(notebook.Lamps):
+        def step(self, actions):
+            threads.append(torch.get_num_threads())
+            return super().step(actions)
+
+    threads = []
+    before = process_state()
+    train(Counting, **{"training.trainer": trainer, "training.torch_threads": before["threads"] + 1})
+    assert threads[-1] == before["threads"] + 1
+    assert process_state() == before
+
+
+def test_runs_repeat_without_using_the_callers_generators(cell, train):
+    class Noisy(cell.Lamps):  # whose module has the script's generator
+        def step(self, actions):
+            self.prize = random.random() + cell.search.random()
+            return super().step(actions)
+
+    cell.search = np.random.default_rng(0)
+    tables = []
+    for _ in range(2):
+        random.random()
+        before = process_state(), cell.search.bit_generator.state
+        run = train(Noisy)
+        tables.append(camac_dra.open_run(run.folder, {FACTORY: Noisy}, quiet=True).evaluate())
+        assert repr(run.policy) == repr(load_policy(run.folder))
+        assert (process_state(), cell.search.bit_generator.state) == before
+    pd.testing.assert_frame_equal(*tables)
+
+
+def test_names_of_a_notebook_are_not_looked_up_when_a_run_is_opened(cell, train):
+    exec("from examples.network import MyNetwork\nclass Net(MyNetwork): pass", vars(cell))
+    cell.claims = lambda env, agent, action: {}
+    code = {FACTORY: cell.Lamps, BASELINES: [cell.perfect], "environment.claims": cell.claims}
+    code["model.type"] = cell.Net
+    folder = train(cell.Lamps, **code).folder
+    for missing in code:
+        given = {name: value for name, value in code.items() if name != missing}
+        with pytest.raises(ConfigurationError, match=rf"{missing}: cannot import __main__\.\w+, .* again"):
+            camac_dra.open_run(folder, given, trust=True)
+    with pytest.raises(CheckpointError, match=r"not trusted.* among the overrides") as caught:
+        camac_dra.open_run(folder)
+    assert "--" not in str(caught.value)
+    assert main(["resume", str(folder), "--trust"]) == 2
+    assert any(isinstance(part, cell.Net) for part in load_policy(folder).actors[0].modules())
+
+    cell.Chosen = type("Local", (cell.Net,), {"__module__": "__main__"})  # a variable, as in a loop
+    folder = train(cell.Lamps, **{"model.type": cell.Chosen}).folder
+    cell.Chosen = cell.Net
+    with pytest.raises(ConfigurationError, match=r"model\.type: cannot import __main__\.Chosen"):
+        load_policy(folder, trust=True)
+
+
+def test_variable_of_a_module_that_is_still_running_is_not_stored(monkeypatch):
+    module = ModuleType("sweep")
+    monkeypatch.setitem(sys.modules, "sweep", module)
+    vars(module).update(make=partial(notebook.Lamps, 2), portable_path=portable_path)
+    exec("path = portable_path(make)", vars(module))
+    assert (module.path, portable_path(module.make)) == ("__main__._local.make", "sweep.make")
+
+
+def failing_lamps(folder, failure, where):
+    """Return a simulator that raises once training has begun, in the main process or in a worker."""
+    main_process = os.getpid()
+
+    class Failing(notebook.Lamps):
+        def step(self, actions):
+            if (os.getpid() == main_process) == (where == "main") and list(folder.glob("*/metrics.json")):
+                raise failure
+            return super().step(actions)
+
+    return Failing
+
+
+def status_in(folder):
+    (metrics,) = folder.glob("*/metrics.json")
+    return json.loads(metrics.read_text("utf-8"))["status"]
+
+
+def test_an_exit_fails_the_run_and_its_advice_can_be_followed(train, tmp_path, caplog):
+    with pytest.raises(ExitError, match=r"Failing\.step\(\) called sys\.exit\(\).*initial_checkpoint$"):
+        train(failing_lamps(tmp_path, SystemExit(), "main"))
+    assert status_in(tmp_path) == "failed"
+    (folder,) = tmp_path.iterdir()
+    load_policy(folder)
+    assert caplog.messages[-1].endswith("training.initial_checkpoint")
+    train(notebook.Lamps, **{"training.initial_checkpoint": str(folder)})
+
+
+def test_any_error_of_a_learner_fails_the_run(train, tmp_path):
+    class Faulty(PPO):
+        def learn(self, *arguments):
+            raise ZeroDivisionError("in the loss")
+
+    with pytest.raises(ZeroDivisionError, match="in the loss"):
+        train(notebook.Lamps, **{"model.type": Faulty})
+    assert status_in(tmp_path) == "failed"
+
+
+@pytest.mark.usefixtures("ray_cluster")
+@pytest.mark.parametrize("trainer", ["own", "rllib"])
+def test_an_exit_in_a_worker_is_no_lost_worker(trainer, train, tmp_path):
+    settings = {"training.trainer": trainer, "training.num_workers": 1}
+    with pytest.raises(ExitError, match=r"Failing\.step\(\) called sys\.exit\(3\)"):
+        train(failing_lamps(tmp_path, SystemExit(3), "worker"), **settings)
+    assert status_in(tmp_path) == "failed"

@@ -170,7 +170,7 @@ def test_error_says_where_each_invalid_value_was_set(tmp_path: Any) -> None:
     path.write_text("training:\n  seed: -1\n")
     with pytest.raises(ConfigurationError, match=r"\(2 problems\)") as caught:
         build_config(path, {"environment.num_agents": 0})
-    assert "environment.num_agents: must be a whole number of at least 1, got 0 (command line)" in str(
+    assert "environment.num_agents: must be a whole number of at least 1, got 0 (overrides)" in str(
         caught.value
     )
     assert "training.seed: must be a whole number from 0 to 4294967295, got -1 (line 2)" in str(caught.value)

@@ -1,6 +1,7 @@
 """`Trainer`: in-place training, the format of its results, and exact resume from checkpoints."""
 
 import copy
+import random
 from pathlib import Path
 from typing import Any
 
@@ -8,6 +9,7 @@ import numpy as np
 import pytest
 import torch
 
+from camac_dra.config.config_loader import build_config
 from camac_dra.environment import Environment
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models import AttentionNetwork, DQNAgent, PolicyNetwork
@@ -15,6 +17,7 @@ from camac_dra.models.base import BaseModel, class_path
 from camac_dra.models.heuristics import HEURISTICS
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training import Trainer
+from camac_dra.training.custom.overrides import find_environment_change
 from camac_dra.training.environments import vector_factory
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.utils import ConfigLoader
@@ -25,6 +28,7 @@ from camac_dra.utils.errors import (
     OutputError,
     TrainingDivergedError,
 )
+from tests.process_state import process_state
 from tests.training.custom_model import CustomModel
 
 FEATURES = 64
@@ -544,3 +548,48 @@ def test_episode_and_step_counts_must_be_positive_integers(
     with pytest.raises(ConfigurationError, match="must be a whole number of at least 1, got"):
         trainer.train(*numbers)
     assert trainer.episodes == 0
+
+
+def test_a_trainer_has_random_numbers_of_its_own(settings: dict[str, Any]) -> None:
+    def noisy(agent: str, allocation: np.ndarray, resources: np.ndarray) -> float:
+        return random.random()
+
+    settings["environment"].update(reward_fn=noisy)
+    results = []
+    for _ in range(2):
+        trainer = Trainer(Environment(settings), dqn(), settings)
+        random.random()
+        before = process_state()
+        rewards = [trainer.train_episode()["episode_rewards"] for _ in range(2)]
+        results.append([*rewards, trainer.evaluate(1)["avg_reward"], trainer.score()])
+        assert process_state() == before
+    assert results[0] == results[1]
+    assert results[0][0] != results[0][1]
+
+
+@pytest.mark.parametrize(
+    "remove_demand",
+    [
+        lambda dynamics: setattr(dynamics, "_scale", 0.0 * dynamics._scale),
+        lambda dynamics: dynamics._scale.fill(0),
+    ],
+)
+def test_a_trainer_plays_the_changed_dynamics(settings: dict[str, Any], remove_demand: Any) -> None:
+    env = Environment(settings)
+    trainer = Trainer(env, dqn(), settings)
+    assert trainer.train_episode()["episode_rewards"] != 0.0
+    remove_demand(env.core.dynamics)
+    assert trainer.train_episode()["episode_rewards"] == trainer.evaluate(1)["avg_reward"] == 0.0
+
+
+@pytest.mark.parametrize("name", ["test", "edge", "job_shop"])
+def test_only_a_change_of_the_dynamics_counts_and_not_their_episode(name: str) -> None:
+    env = Environment(build_config(name))
+    env.reset(seed=1)
+    env.step({agent: env.action_space.sample() for agent in env.agent_ids})
+    dynamics = env.core.dynamics
+    before = dict(vars(dynamics))
+    assert find_environment_change(env) is None
+    assert all(getattr(dynamics, key) is value for key, value in before.items())
+    dynamics.steps_per_day = 7
+    assert find_environment_change(env) == "core.dynamics"
