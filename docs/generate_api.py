@@ -79,7 +79,7 @@ def _describe_constant(value: Any) -> str:
 
 
 def _document_definition(name: str, definition: Any) -> Iterator[str]:
-    source = Path(inspect.getfile(definition)).resolve().relative_to(ROOT).as_posix()
+    source = Path(inspect.getfile(inspect.unwrap(definition))).resolve().relative_to(ROOT).as_posix()
     if hasattr(definition, "model_fields"):
         yield "Its fields are listed in [settings](../settings.md)."
     elif inspect.isfunction(definition) or _is_defined_here(definition.__init__):

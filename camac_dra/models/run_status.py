@@ -20,6 +20,7 @@ from camac_dra.models.checkpoints import (
     read_config_text,
     read_manifest,
 )
+from camac_dra.utils.advice import for_caller
 from camac_dra.utils.files import StrPath
 from camac_dra.utils.logger import warn_once
 
@@ -46,8 +47,8 @@ class TrainingStatus:
 
     def apply(self, policy: JointPolicy) -> JointPolicy:
         """Return ``policy`` with this name and these caveats, and warn of them."""
-        policy.name, policy.caveats = self.name, self.caveats
-        for caveat in self.caveats:
+        policy.name, policy.caveats = self.name, [for_caller(caveat) for caveat in self.caveats]
+        for caveat in policy.caveats:
             warn_once(caveat)
         return policy
 
