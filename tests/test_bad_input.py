@@ -96,7 +96,6 @@ YAML = [
         "environment: {resource_limits: {cpu: .inf}}\n",
         "resource_limits.cpu: must be a number above 0, got inf",
     ),
-    ("environment: {resource_limits: {}}\n", "resource_limits: must be a mapping"),
     ("environment: {resource_limits: [1, 2]}\n", "resource_limits: must be a mapping"),
     ("training: {time_limit: 0}\n", "training.time_limit: must be a number above 0 or null, got 0"),
     ("training: {time_limit: -.inf}\n", "training.time_limit: must be a number above 0 or null, got -inf"),

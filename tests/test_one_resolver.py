@@ -274,7 +274,7 @@ def test_evaluate_uses_the_resolver_of_the_training(tmp_path, caplog):
 
 def test_resolver_with_arguments_is_named_when_saved_and_when_loaded(tmp_path, caplog, capsys):
     trained(Delegating("max_min"), tmp_path / "checkpoint")
-    assert "pass --environment.mechanism MODULE.FUNCTION" in caplog.text
+    assert "pass environment.mechanism MODULE.FUNCTION" in caplog.text
     assert main(["deploy", "--checkpoint", str(tmp_path / "checkpoint"), "--trust"]) != 0
     assert f"was {HERE}.Delegating, which cannot be imported" in " ".join(capsys.readouterr().err.split())
 

@@ -306,7 +306,7 @@ def apply_overrides(data: Mapping[str, Any], overrides: Mapping[str, Any]) -> di
         if has_same_code and isinstance(old, Mapping) and isinstance(value, Mapping) and value:
             _set_path(result, path, {**old, **value})
         else:
-            _set_path(result, path, value)
+            _set_path(result, path, value, has_dotted_keys=bool(has_claims))
     for name, other in (*TWO_NAMES, *(pair[::-1] for pair in TWO_NAMES)):
         if overrides.get(name) is not None and other not in overrides:
             section, _, key = other.partition(".")
@@ -315,9 +315,10 @@ def apply_overrides(data: Mapping[str, Any], overrides: Mapping[str, Any]) -> di
     return result
 
 
-def _set_path(data: dict[str, Any], path: str, value: Any) -> None:
-    is_entry = path.startswith(tuple(f"environment.{name}." for name in KEYED_BY_NAME))
-    *parents, last = path.split(".", 2 if is_entry else -1)  # a name may have dots, as Machine.SAW has
+def _set_path(data: dict[str, Any], path: str, value: Any, *, has_dotted_keys: bool = False) -> None:
+    """Set the value at a dotted path. With claims, a resource's name may have dots, as Machine.SAW has."""
+    is_entry = has_dotted_keys and path.startswith(tuple(f"environment.{name}." for name in KEYED_BY_NAME))
+    *parents, last = path.split(".", 2 if is_entry else -1)
     section = data
     walked = ""
     for name in parents:
@@ -505,7 +506,8 @@ def import_callable(path: str, setting: str) -> Callable[..., Any]:
             raise ConfigurationError(
                 f"{setting}: cannot import {path.replace(LOCAL, SCRIPT)}, because it was defined in a script "
                 "or notebook, and a run stores only its name. Give the object again among the overrides of "
-                f"camac_dra.open_run, or move it into a module and set {setting} to the new dotted path"
+                f"camac_dra.open_run. Move the definition into a module and set {setting} to the new dotted "
+                "path, to open the run without that"
             ) from error
         raise ConfigurationError(
             f"{setting}: cannot import {path!r} ({type(error).__name__}: {error}). Pass the dotted path of "

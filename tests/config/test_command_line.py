@@ -181,7 +181,7 @@ def test_error_says_where_each_invalid_value_was_set(tmp_path: Any) -> None:
     [
         (
             "training.gamma",
-            r"training\.gamma: is not a setting\. Did you mean 'model\.gamma'\? \(command line",
+            r"training\.gamma: is not a setting\. Did you mean 'model\.gamma'\? \(overrides",
         ),
         ("training.seed.x", r"training\.seed: must be a whole number .* got \{'x': 1\}"),
         ("model.hidden_sizes.0", r"model\.hidden_sizes: must be a list.* got \{'0': 1\}"),
