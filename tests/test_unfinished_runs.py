@@ -17,6 +17,7 @@ from camac_dra.models.run_status import describe_unfit, training_status
 from camac_dra.run import main
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.training_loop import Status
+from camac_dra.utils.advice import CALLER
 from camac_dra.utils.logger import warn_once
 
 FIRST = "checkpoints/iteration_000000"
@@ -54,7 +55,8 @@ def set_status(run, status):
 @pytest.mark.parametrize("status", Status)
 def test_only_an_unfinished_run_has_a_caveat(run, status, caplog):
     set_status(run, status)
-    policy = load_policy(run)
+    with CALLER.set("command"):
+        policy = load_policy(run)
     assert policy.name == "trained"
     if status in (Status.COMPLETE, Status.STOPPED_EARLY, Status.OUT_OF_TIME):
         assert not policy.caveats
@@ -68,7 +70,9 @@ def test_only_an_unfinished_run_has_a_caveat(run, status, caplog):
 def test_a_run_in_a_store_is_resumed_by_its_training_command(run):
     set_status(run, Status.INTERRUPTED)
     (run / "provenance.json").write_text(json.dumps({"sessions": [{"command": "run --storage s3://a/b"}]}))
-    assert load_policy(run).caveats[0].endswith("repeat its training command, with the same --storage")
+    with CALLER.set("command"):
+        assert load_policy(run).caveats[0].endswith("repeat its training command, with the same --storage")
+    assert load_policy(run).caveats[0].endswith("train again, with the run as training.initial_checkpoint")
 
 
 @pytest.mark.parametrize("part", ["", "/checkpoints/iteration_000002"])

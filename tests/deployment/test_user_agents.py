@@ -366,8 +366,8 @@ class Demanding(Greedy):
         (dict, "must be a subclass of camac_dra.coordination.Agent"),
         (partial(print), "must be a subclass of"),
         (Demanding, r"is called as Demanding\(agent_id, env, model\), but it takes .*limit"),
-        (Plain, "has no act of its own, so it needs the trained model of a --checkpoint"),
-        ("tests.deployment.own_agents.Missing", "--agent: cannot import"),
+        (Plain, "has no act of its own, so it needs the trained model of a checkpoint"),
+        ("tests.deployment.own_agents.Missing", "^agent: cannot import"),
         ("mine.py", "must be MODULE.CLASS"),
     ],
 )
