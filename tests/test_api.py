@@ -83,7 +83,6 @@ def test_training_ends_with_the_files_and_the_next_step(tmp_path, capsys):
     report, curves, step = captured.out.splitlines()[-3:]
     assert report == f"Report:      {run.folder / 'report.html'}"
     assert "--logdir" in curves
-    assert "camac_dra.run" not in captured.out  # the baseline leads, and only a command deploys one
     assert "run.deploy()" in step
 
 
@@ -94,6 +93,15 @@ def test_configuration_trains_as_the_command_does(convert, tmp_path):
     flags = [f"--{name}={value}" for name, value in settings.items()]
     assert main(["--config", "test", *flags, "--training.name", "command", "--quiet"]) == 0
     pd.testing.assert_frame_equal(stored_rows(tmp_path / "command/comparison.json"), run.evaluate())
+
+
+def test_only_a_command_is_told_how_to_deploy_a_leading_baseline(tmp_path, capsys):
+    settings = {**SHORT, "environment.max_episode_length": 5, "training.output_dir": str(tmp_path)}
+    run = camac_dra.train("test", settings)
+    run.evaluate()
+    assert "--policy" not in capsys.readouterr().out
+    assert main(["evaluate", "--checkpoint", str(run.folder)]) == 0
+    assert "--policy" in capsys.readouterr().out
 
 
 def test_overrides_change_the_evaluation_but_not_the_training(train):
