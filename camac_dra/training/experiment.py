@@ -72,6 +72,7 @@ from camac_dra.utils.files import StrPath, atomic_write_text
 from camac_dra.utils.imports import with_code_paths
 from camac_dra.utils.job_paths import persistent_output_path
 from camac_dra.utils.machine import available_cores, provenance
+from camac_dra.utils.run_scope import run_scope
 
 # The settings that select the evaluation episodes, and the matching options of the ``evaluate`` command.
 _EVALUATE_OPTIONS = {"training.evaluation_episodes": "--episodes", "training.evaluation_seed": "--seed"}
@@ -139,6 +140,7 @@ class Experiment(AbstractContextManager["Experiment"]):
         run.checkpoints.keep = training.keep_checkpoints
         started = time.monotonic()
         with ExitStack() as stack:
+            stack.enter_context(run_scope())
             stack.callback(outputs.record, run, after_training=True)  # when all environments are closed
             stack.enter_context(spare_processes())
             stack.enter_context(task_for(config, probe=False).prepared_checks())
@@ -182,6 +184,7 @@ class Experiment(AbstractContextManager["Experiment"]):
             self._session = stack.pop_all()
 
     @classmethod
+    @run_scope()
     def start(cls, config: Config, options: SessionOptions | None = None) -> Experiment:
         """Start a new run in a new folder, which is removed again if set-up fails.
 
@@ -221,6 +224,7 @@ class Experiment(AbstractContextManager["Experiment"]):
         return experiment
 
     @classmethod
+    @run_scope()
     def resume(
         cls,
         path: StrPath,

@@ -3,18 +3,18 @@
 import logging
 import queue
 from collections.abc import Iterable
-from functools import cache
 from logging.handlers import QueueHandler
 from pathlib import Path
 
 from camac_dra.utils.errors import ConfigurationError, OutputError
+from camac_dra.utils.run_scope import cached_for_run
 
 FORMAT = "%(asctime)s %(levelname)-7s %(name)s: %(message)s"
 
 
-@cache
+@cached_for_run(lambda message: message)
 def warn_once(message: str) -> None:
-    """Log a warning once per process."""
+    """Log a warning once per `run_scope`."""
     logging.getLogger(__name__).warning(message)
 
 

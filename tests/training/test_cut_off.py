@@ -20,6 +20,7 @@ from camac_dra.training.evaluation.third_party.random_play import RandomPolicy
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.training_loop import TrainingLoop
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.run_scope import run_scope
 from tests.environment.third_party.test_answers import Scripted
 from tests.training.gate import STEPS, gate_config
 from tests.training.test_third_party_training import third_party
@@ -91,10 +92,11 @@ def test_an_own_end_at_the_limit_is_no_cut(path: str, options: dict, length: int
 @pytest.mark.parametrize(
     ("more_steps", "more_lengths", "length"), [(2, 2, STEPS), (1, 2, None), (2, 1, None)]
 )
+@run_scope()
 def test_the_search_for_an_own_end_takes_a_fixed_number_of_steps(
     more_steps: int, more_lengths: int, length: int | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name, value in (("MORE_STEPS", more_steps), ("MORE_LENGTHS", more_lengths), ("_lengths", {})):
+    for name, value in (("MORE_STEPS", more_steps), ("MORE_LENGTHS", more_lengths)):
         monkeypatch.setattr(own_end, name, value)
     factory = ThirdPartyFactory("tests.training.gate.Gate", {"config": {"end": "terminated"}}, 1)
     assert own_end.find_cut_off(factory, 3, 3) == CutOff(3, 3, 1, length is not None, length)

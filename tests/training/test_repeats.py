@@ -18,6 +18,7 @@ from camac_dra.training.evaluation.third_party.repeats import audit_test, check_
 from camac_dra.training.evaluation.third_party.third_party_result import EpisodeReturns, ThirdPartyComparison
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.logger import warn_once
+from camac_dra.utils.run_scope import run_scope
 
 STEPS = 12
 
@@ -137,10 +138,10 @@ def test_episodes_that_differ_at_any_step_raise_no_alarm(options, warnings):
     assert [*warnings, *audit(**options).caveats(trained=True)] == []
 
 
-def test_a_simulator_that_follows_its_seed_is_checked_in_few_instances_and_steps(monkeypatch):
+@run_scope()
+def test_a_simulator_that_follows_its_seed_is_checked_in_few_instances_and_steps():
     config = build_config(settings(2**30))
     check_training_setup(config)  # measures the spaces
-    monkeypatch.setattr(repeats, "_starts", {})
     Days.built = Days.steps = 0
     check_repeats(config)
     audit_test(config, config)

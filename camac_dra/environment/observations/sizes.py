@@ -11,8 +11,7 @@ from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.deadlines import slacks
 from camac_dra.environment.dynamics_api import make_dynamics
 from camac_dra.environment.observations.observer import deadline_observer
-
-_step_seconds: dict[str, float | None] = {}  # by the settings of the dynamics
+from camac_dra.utils.run_scope import cached_for_run
 
 
 def deadline_sizes(problem: EnvironmentConfig) -> ProblemSizes:
@@ -28,12 +27,16 @@ def deadline_sizes(problem: EnvironmentConfig) -> ProblemSizes:
 
 
 def _longest_patience(problem: EnvironmentConfig) -> int:
-    """Return the longest deadline in steps. A duration needs the scenario, which is built once."""
+    """Return the longest deadline in steps. Only a duration needs the scenario."""
     setting = problem.patience
     assert setting is not None
     lengths = set(setting.values()) if isinstance(setting, dict) else {setting}
-    key = repr(problem.dynamics)
-    if key not in _step_seconds and any(isinstance(length, str) for length in lengths):
-        dynamics = make_dynamics(problem, Constraints.from_config(problem), 1)
-        _step_seconds[key] = getattr(dynamics, "step_seconds", None)
-    return max(in_steps(length, _step_seconds.get(key)) for length in lengths)
+    has_duration = any(isinstance(length, str) for length in lengths)
+    seconds = _step_seconds(problem) if has_duration else None
+    return max(in_steps(length, seconds) for length in lengths)
+
+
+@cached_for_run(lambda problem: repr(problem.dynamics))
+def _step_seconds(problem: EnvironmentConfig) -> float | None:
+    dynamics = make_dynamics(problem, Constraints.from_config(problem), 1)
+    return getattr(dynamics, "step_seconds", None)

@@ -30,6 +30,7 @@ from camac_dra.training.evaluation.third_party.competition import Champion, comp
 from camac_dra.training.evaluation.workers.spreading import Planned, evaluation_workers
 from camac_dra.training.starting_weights import with_starting_weights
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.run_scope import run_scope
 
 # Shares of the gain over untrained agents, for `is_still_improving`. Steady learning at a linearly decaying
 # rate has 0.25 of both.
@@ -73,6 +74,7 @@ def compare(
     return Comparison(rows, reference, num_episodes, seed, audit=audit)
 
 
+@run_scope()
 def evaluate_against_baselines(
     policy: RequestPolicy,
     config: Config,
@@ -100,6 +102,7 @@ def evaluate_against_baselines(
     return task_for(config).compare(policy, heuristics, str(run), learning)
 
 
+@run_scope()
 def run_evaluation(
     policy: RequestPolicy,
     config: Config,

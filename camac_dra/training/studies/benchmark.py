@@ -56,6 +56,7 @@ from camac_dra.training.worker_start import local_failure
 from camac_dra.utils.errors import CamacError, ConfigurationError, WorkerStartError, check_one_of
 from camac_dra.utils.files import atomic_write_bytes, atomic_write_text, json_bytes, writable_directory
 from camac_dra.utils.imports import CODE_SETTINGS
+from camac_dra.utils.run_scope import run_scope
 
 RUNS = "runs"
 TUNE = "tune"
@@ -288,6 +289,7 @@ def _check_stored(run: Run) -> None:
         (run.path / RESULT).unlink()
 
 
+@run_scope()
 def execute_run(
     settings: Mapping[str, Any], *, configs: Mapping[str, str], shared: SharedFolder | None = None
 ) -> None:

@@ -49,6 +49,7 @@ from camac_dra.training.training_loop import Status
 from camac_dra.utils.errors import CamacError, CheckpointError, ConfigurationError, OutputError, check_one_of
 from camac_dra.utils.files import atomic_write_text, writable_directory
 from camac_dra.utils.imports import SCRIPT
+from camac_dra.utils.run_scope import run_scope
 
 TRIALS = "trials"
 TUNE = "tune"
@@ -252,6 +253,7 @@ class Search:
         return Trial(path.name, max(scores, default=None), steps, status, settings)
 
 
+@run_scope()
 def run_trial(settings: dict[str, Any], *, config: str, folder: str) -> None:
     """Start or resume one trial in this process, and report every evaluation to Tune."""
     prepare_trial_process()

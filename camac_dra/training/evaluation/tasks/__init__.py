@@ -35,7 +35,7 @@ KINDS: dict[type[Task], Callable[[EnvironmentConfig], bool]] = {
 def task_for(config: Config, *, probe: bool = True) -> Task:
     """Return the task of the configured problem.
 
-    Recognising a competitive game takes some episodes of random play, once per process. Without ``probe``,
+    Recognising a competitive game takes some episodes of random play, once per run. Without ``probe``,
     no episode runs, and such a game counts as a `ThirdPartyTask`. Its environment and heuristics are the
     same, but its scores are not.
 
