@@ -37,6 +37,7 @@ from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.files import StrPath
 from camac_dra.utils.imports import check_not_importing
 from camac_dra.utils.logger import warn_once
+from camac_dra.utils.run_scope import run_scope
 
 if TYPE_CHECKING:
     from camac_dra.deployment.runtime.report import Deployed
@@ -65,11 +66,13 @@ class Run:
 
     @cached_property
     @python_call()
+    @run_scope()
     def policy(self) -> JointPolicy:
         """The trained policy, whose ``act(observation, agent)`` returns an agent's action."""
         return load_policy(self.checkpoint, trust=self.config)
 
     @python_call()
+    @run_scope()
     def evaluate(self, overrides: Mapping[str, Any] | None = None) -> pd.DataFrame:
         """Compare the agents with their baselines, print the table, and return its figures by policy.
 
@@ -91,6 +94,7 @@ class Run:
         return pd.json_normalize(figures.get("against_random", figures["rows"])).set_index("name")
 
     @python_call()
+    @run_scope()
     def deploy(
         self,
         agent: str | Callable[..., Agent] | None = None,
@@ -118,6 +122,7 @@ class Run:
 
 
 @python_call()
+@run_scope()
 def train(
     problem: Callable[..., Any] | Source = None,
     overrides: Mapping[str, Any] | None = None,
@@ -171,6 +176,7 @@ def train(
 
 
 @python_call()
+@run_scope()
 def open_run(
     path: StrPath, overrides: Mapping[str, Any] | None = None, *, trust: bool = False, quiet: bool = False
 ) -> Run:

@@ -46,6 +46,7 @@ from camac_dra.cli import (
 )
 from camac_dra.config.command_line import Command, make_parser, run_subcommand
 from camac_dra.utils.entry_points import load_entry_point
+from camac_dra.utils.run_scope import run_scope
 
 MAIN_JOB = ("--config", "talking_shop", "--deploy")  # what runs without arguments
 # Each command's options and handler are in its module in cli/, or in its application's cli/.
@@ -68,6 +69,7 @@ COMMANDS: dict[str, Command] = {
 }
 
 
+@run_scope()
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command and return its exit code."""
     argv = list(sys.argv[1:] if arguments is None else arguments) or list(MAIN_JOB)

@@ -16,9 +16,11 @@ from camac_dra.utils.calls import python_call
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.files import StrPath
 from camac_dra.utils.imports import portable_path
+from camac_dra.utils.run_scope import run_scope
 
 
 @python_call()
+@run_scope()
 def deploy_agent(
     agent: str | Callable[..., Agent] | None,
     checkpoint: StrPath | None = None,
