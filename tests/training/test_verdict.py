@@ -16,6 +16,7 @@ from camac_dra.config.schema import Config
 from camac_dra.models.heuristics.trace_planner import TracePlanner
 from camac_dra.training.evaluation.comparison import Comparison
 from camac_dra.training.evaluation.report import build_comparison_page
+from camac_dra.training.evaluation.third_party.third_party_result import EpisodeReturns, ThirdPartyComparison
 from camac_dra.training.evaluation.verdict import Verdict
 from camac_dra.training.experiment import Experiment
 from camac_dra.utils.errors import OutOfTimeError
@@ -43,7 +44,8 @@ def title(config: Config, comparison: Comparison) -> str:
     [
         ([9, 10, 11], "win"),
         ([-9, -10, -11], "loss"),
-        ([2, 10, 18], "tie"),
+        ([-2, 0, 2], "tie"),
+        ([2, 10, 18], "undecided"),
         ([0.9] * 3, "tie"),
         ([0, 0], "tie"),
     ],
@@ -78,10 +80,38 @@ def test_missing_evidence_leaves_the_verdict_undecided(
     assert (stored["deploy_command"] is None) == (leads[0] > 0)
 
 
+def test_a_wide_gap_on_two_shops_is_no_tie() -> None:
+    leads = np.subtract([0.010, 0.012], [0.16, 0.268])  # gaps of 1.1 and 21.4 %
+    assert Verdict.of("trained", "tabu", leads, "shop", optimum=1.0).outcome == "undecided"
+
+
+@pytest.mark.parametrize(
+    ("constant", "random", "noise", "outcome"),
+    [
+        (100.0, -50.0, 1.0, "tie"),
+        (100.0, -50.0, 10.0, "undecided"),
+        (10_000.0, -50.0, 10.0, "undecided"),  # a constant in the rewards widens nothing
+        (100.0, -10_000.0, 10.0, "undecided"),  # nor does a very bad baseline
+        (0.0, -50.0, 0.0, "tie"),
+    ],
+)
+def test_a_tie_in_a_simulator_needs_a_narrow_interval(
+    constant: float, random: float, noise: float, outcome: str
+) -> None:
+    returns = {"trained": noise * np.array([-1, 1] * 3), "random": np.full(6, random), "rule": np.zeros(6)}
+    rows = [
+        EpisodeReturns(name, ["a"], constant + each[:, None], np.ones(6)) for name, each in returns.items()
+    ]
+    comparison = ThirdPartyComparison(rows, 6, 0)
+    assert (comparison.verdict.rival, comparison.verdict.outcome) == ("rule", outcome)
+    assert ("ties with" in comparison.headline()[0][1]) == (outcome == "tie")
+
+
 def test_text_gives_the_lead_and_its_interval_in_points() -> None:
     assert decide([2, 10, 18]).text() == (  # the margin is 4.303 * 4 / sqrt(3)
-        "Comparison: a tie with rule. The mean difference is 5.0 points, in favour of trained "
-        "(95 % interval from 3 weeks: -4.9 to 14.9). There is too little test data to tell them apart."
+        "Comparison: undecided against rule. The mean difference is 5.0 points, in favour of trained "
+        "(95 % interval from 3 weeks: -4.9 to 14.9). There is too little test data to tell them apart: "
+        "a tie needs an interval within ±5.0 points."
     )
 
 
@@ -104,7 +134,7 @@ def test_a_difference_that_rounds_to_zero_favours_nobody(leads: list[float]) -> 
 def test_equal_policies_rarely_win_or_lose(weeks: int, carried: float) -> None:
     rng = np.random.default_rng(0)
     leads = rng.normal(0.0, 100.0, (1000, weeks)) + np.diff(rng.normal(0.0, carried, (1000, weeks + 1)))
-    assert np.mean([decide(each).outcome != "tie" for each in leads]) < 0.065
+    assert np.mean([decide(each).outcome in ("win", "loss") for each in leads]) < 0.065
 
 
 @pytest.mark.slow

@@ -9,18 +9,19 @@ from dataclasses import asdict, dataclass, replace
 from typing import Any, Literal, Self
 
 import numpy as np
+from numpy.typing import ArrayLike
 
 from camac_dra.reporting.statistics import LEVEL
 from camac_dra.utils import shell
 
 UNTRAINED = "untrained"  # the row of the evaluated agents with their starting weights
 NEGLIGIBLE_SHARE = 0.005  # of the optimum; a smaller lead is a tie, however consistent it is
+NARROW_SHARE = 0.05  # of the score's scale; the interval of a tie reaches no further from zero
 UNTRAINED_DESCRIPTION = "the same agents with their starting weights"
 UNTRAINED_HEADLINE = "They do not beat untrained agents."
 PRETRAINED = "pretrained"  # the row of the agents in ``training.initial_checkpoint``
 PRETRAINED_DESCRIPTION = "the agents before adapting"
 NO_MESSAGES = "no_messages"  # the row of talking agents with all messages dropped
-_MAX_CLOSE_POINTS = 10.0  # a tie whose interval reaches further says little
 _POINTS = "points"
 _DEPLOY = "python -m camac_dra.run deploy"
 _RELATIONS = {
@@ -54,6 +55,7 @@ class Verdict:
     unit: str  # "points" of the optimum, "per episode", "per agent and episode", or "in" and a metric
     sample: str  # "week", "day", "period" or "episode"
     num_samples: int
+    narrow: float  # in ``unit``; how far from zero the interval of a tie may reach
     left_out: tuple[str, ...] = ()  # rivals that were not run, and that the verdict does not cover
     run: str | None = None  # the run from which the rival can be deployed, if any
     beaten: str | None = None  # the best baseline, if the subject beats it but not the untrained agents
@@ -72,28 +74,36 @@ class Verdict:
         sample: str = "episode",
         *,
         optimum: float = 0.0,
+        scale: float = 0.0,
         tolerance: float = 0.0,
     ) -> Self:
         """Return the verdict on ``leads``, which holds each sample's estimate of the lead per episode.
 
-        A lead is a tie if its interval includes zero, or if it is negligible compared with ``optimum``, the
-        best possible score (0 if unknown). Scores up to ``tolerance`` count as rounding error.
+        Nobody leads if the interval includes zero, or if the lead is negligible compared with ``optimum``,
+        the best possible score (0 if unknown). That is a tie only if the interval is narrow: within
+        `NARROW_SHARE` of a positive ``optimum``, or else of the `score_scale` in ``scale``. Scores up to
+        ``tolerance`` count as rounding error.
         """
         lead = float(leads.mean())
         margin = margin_of_error(leads)
         measured: Measured = "tie"
-        if abs(lead) > max(margin or 0.0, NEGLIGIBLE_SHARE * abs(optimum), tolerance):
+        negligible = max(NEGLIGIBLE_SHARE * abs(optimum), tolerance)
+        if abs(lead) > max(margin or 0.0, negligible):
             measured = "win" if lead > 0.0 else "loss"
-        unit, scale = (_POINTS, 100.0 / optimum) if optimum > tolerance else ("per episode", 1.0)
+        unit, factor = "per episode", 1.0
+        if optimum > tolerance:
+            unit, factor, scale = _POINTS, 100.0 / optimum, optimum
+        narrow = max(NARROW_SHARE * scale, 2.0 * negligible)  # the latter covers a certain, negligible lead
         return cls(
             subject=subject,
             rival=rival,
             measured=measured,
-            lead=scale * lead,
-            interval=None if margin is None else (scale * (lead - margin), scale * (lead + margin)),
+            lead=factor * lead,
+            interval=None if margin is None else (factor * (lead - margin), factor * (lead + margin)),
             unit=unit,
             sample=sample,
             num_samples=len(leads),
+            narrow=factor * narrow,
         )
 
     def controlled_by(self, control: Verdict | None) -> Verdict:
@@ -111,6 +121,11 @@ class Verdict:
         reasons = list(self.flaws)
         if self.interval is None:
             reasons.append(f"A single {self.sample} gives no interval, so this may be chance.")
+        if self.is_inconclusive and not self.flaws:
+            reasons.append(
+                "There is too little test data to tell them apart: a tie needs an interval within "
+                f"±{self._format(self.narrow)} {self.unit}."
+            )
         if self.measured == "win" and not self.held_out:
             reasons.append("A win needs test data that the agents were not trained on.")
         if self.measured == "win" and self.timed_out:
@@ -139,14 +154,16 @@ class Verdict:
 
     @property
     def is_inconclusive(self) -> bool:
-        """Whether the outcome is a tie whose interval also allows for a large lead on either side."""
-        if self.outcome != "tie" or self.interval is None or not self._is_percentage:
+        """Whether nobody is shown to lead, but the interval is too wide for a tie."""
+        if self.measured != "tie" or self.interval is None:
             return False
-        return max(map(abs, self.interval)) > _MAX_CLOSE_POINTS
+        return max(map(abs, self.interval)) > self.narrow
 
     def no_winner_headline(self, rival: str) -> str:
         """Return a report's headline if nobody wins. ``rival`` describes the rival in plain words."""
-        return f"It is {_RELATIONS[self.outcome]} {rival}{', on too little data' * self.is_inconclusive}."
+        if self.is_inconclusive and not self.flaws:
+            return f"It is undecided against {rival}, on too little data."
+        return f"It is {_RELATIONS[self.outcome]} {rival}."
 
     def deploy_command(self, separator: str = " ") -> str | None:
         """Return the command that deploys the rival, or None if the subject leads it or there is no run.
@@ -171,8 +188,6 @@ class Verdict:
         sentences = [self._headline(), f"The mean difference is {self._evidence()}.", *caveats]
         if self.outcome == "tie" and self.interval and not self.interval[0] <= 0.0 <= self.interval[1]:
             sentences.append("That is too small to matter.")
-        if self.is_inconclusive:
-            sentences.append("There is too little test data to tell them apart.")
         if self.beaten and self.outcome != "undecided":
             sentences.append(f"The agents beat {self.beaten}, but training is not shown to be the reason.")
         if self.left_out:
@@ -181,7 +196,8 @@ class Verdict:
 
     def messages_text(self) -> str:
         """Return the sentence on a verdict against `NO_MESSAGES`."""
-        finding = _EFFECTS_OF_MESSAGES["undecided" if self.interval is None or self.flaws else self.measured]
+        is_open = self.interval is None or self.flaws or self.is_inconclusive
+        finding = _EFFECTS_OF_MESSAGES["undecided" if is_open else self.measured]
         return f"{finding}: the mean difference from the same agents without messages is {self._evidence()}."
 
     def _evidence(self) -> str:
@@ -196,7 +212,7 @@ class Verdict:
 
     def to_dict(self) -> dict[str, Any]:
         """Return the ``verdict`` section of ``comparison.json``."""
-        hidden = ("run", "needs_trust", "measured", "timed_out", "flaws")
+        hidden = ("run", "needs_trust", "measured", "timed_out", "flaws", "narrow")
         plain = {name: value for name, value in asdict(self).items() if name not in hidden}
         decision = {"outcome": self.outcome, "undecided_because": self.undecided_because}
         return {**decision, **plain, "deploy_command": self.deploy_command()}
@@ -210,6 +226,15 @@ class Verdict:
 
     def _format(self, lead: float) -> str:
         return f"{lead:z.1f}" if self._is_percentage else f"{lead:z.4g}"
+
+
+def score_scale(compared: ArrayLike, of_all: ArrayLike) -> float:
+    """Return the scale on which a difference between two policies is small or large, without an optimum.
+
+    It is the mean magnitude of their episodes' scores, ``compared``, or the range of the scores ``of_all``
+    policies if that is smaller. So neither a constant in the rewards nor a very bad policy enlarges it.
+    """
+    return float(min(np.abs(compared).mean(), np.ptp(of_all)))
 
 
 def verdict_texts(verdicts: Sequence[Verdict]) -> list[str]:

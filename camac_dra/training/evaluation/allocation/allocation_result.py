@@ -30,6 +30,7 @@ from camac_dra.training.evaluation.verdict import (
     Verdict,
     deploy_advice,
     ranking_heading,
+    score_scale,
 )
 
 _MIN_WAIT = 0.05  # in steps; shorter waits are negligible
@@ -154,12 +155,19 @@ class Comparison(ComparisonResult):
         """Return the evaluated policy's lead in each distinct episode, in the deciding metric's unit."""
         return np.subtract(self.subject.scores, rival.scores) / self.subject.score_metric.scale
 
+    def _scale(self, rival: Row) -> float:
+        """Return the `score_scale`, in the deciding metric's unit."""
+        of_all = [row.scores for row in self.rows.values()]
+        return score_scale([self.subject.scores, rival.scores], of_all) / self.subject.score_metric.scale
+
     def _against(self, rival: Row) -> Verdict:
         leads = self._leads(rival)
+        scale = self._scale(rival)
         if metric := self.score_metric:
-            return replace(Verdict.of(self.subject.name, rival.name, leads), unit=f"in {metric.key}")
+            verdict = Verdict.of(self.subject.name, rival.name, leads, scale=scale)
+            return replace(verdict, unit=f"in {metric.key}")
         optimum = 0.0 if self.reference.optimum is None else float(self.reference.optimum.mean())
-        return Verdict.of(self.subject.name, rival.name, leads, optimum=optimum)
+        return Verdict.of(self.subject.name, rival.name, leads, optimum=optimum, scale=scale)
 
     def evaluation(self) -> dict[str, Any]:
         """Return the ``evaluation`` section of ``metrics.json``, with the policy's share of the optimum."""
@@ -355,7 +363,7 @@ def advice(comparison: Comparison) -> list[str]:
     if (share := _shown_share(baseline)) is not None and share > 1.0 - NEGLIGIBLE_SHARE:
         finding = f"There is nothing to learn here: {baseline.name} does as well as perfect foresight."
         return [finding, _explain_optimal_rule(baseline)] if comparison.has_plain_queues else [finding]
-    if verdict.outcome == "tie" and not verdict.is_inconclusive and (control := comparison.untrained_verdict):
+    if verdict.outcome == "tie" and (control := comparison.untrained_verdict):
         effect = "has matched the baseline" if control.outcome == "win" else "is not shown to help"
         return [f"Training {effect}: untrained agents reach {format_result(comparison.rows[UNTRAINED])}."]
     agreement_tip = (

@@ -15,7 +15,7 @@ from camac_dra.models.heuristics import PRICE_HEURISTICS
 from camac_dra.models.run_status import STARTING_WEIGHTS
 from camac_dra.training.evaluation.episodes import EvaluationResult, Reference, merge_replays
 from camac_dra.training.evaluation.ledger import Ledger, strongest
-from camac_dra.training.evaluation.verdict import NO_MESSAGES, PRETRAINED, UNTRAINED, Verdict
+from camac_dra.training.evaluation.verdict import NO_MESSAGES, PRETRAINED, UNTRAINED, Verdict, score_scale
 
 TRAINED = JointPolicy.name
 LEARNING = "learning"
@@ -171,6 +171,7 @@ class Savings:
             rival.name,
             *self._sample_leads(rival),
             optimum=self.rows[OPTIMUM].gain if OPTIMUM in self.rows else 0.0,
+            scale=score_scale([self.subject.gain, rival.gain], [row.gain for row in self.rows.values()]),
             tolerance=self.tolerance,
         )
 

@@ -23,7 +23,7 @@ class TardinessVerdict(Verdict):
 
     @property
     def is_inconclusive(self) -> bool:
-        """Whether the tie is for lack of data, and is not a clear lead with nothing to gain."""
+        """Whether the interval is too wide for a tie, and is not a clear lead with nothing to gain."""
         is_clear_lead = self.interval is not None and self.interval[0] > 0.0
         return not is_clear_lead and super().is_inconclusive
 
@@ -51,7 +51,12 @@ class TardinessComparison(ScheduleComparison):
         """Let no lead count as a win if nearly every order is on time under the best rule."""
         sample = "sample" if self.is_history else "shop"
         verdict = TardinessVerdict.of(
-            self.subject.name, rival.name, self._leads(rival), sample, optimum=rival.result
+            self.subject.name,
+            rival.name,
+            self._leads(rival),
+            sample,
+            optimum=rival.result,
+            scale=self._scale(rival),
         )
         verdict = replace(verdict, unit=f"% of {rival.name}'s tardiness" if rival.result else _ABSOLUTE)
         rule = self._best_baseline(central=False)
