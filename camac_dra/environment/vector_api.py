@@ -34,6 +34,7 @@ class StepResult:
     episodes: list[dict[str, float]] = field(default_factory=list)
     # (D, N) share of each agent's requests in these episodes that was not granted; `VectorEnvironment` only
     gave_way: np.ndarray | None = None
+    requested: np.ndarray | None = field(default=None, kw_only=True)  # (D, N) denominators of ``gave_way``
     rewards_by_resource: np.ndarray | None = None  # (B, N, R) float64, sums to rewards; only if enabled
     info: dict[str, np.ndarray] = field(default_factory=dict)  # arrays of the step, e.g. grants (B, N, R)
     final_masks: np.ndarray | None = None  # (D, N, A) the ``action_masks`` of ``final_observations``

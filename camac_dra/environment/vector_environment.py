@@ -526,6 +526,7 @@ class VectorEnvironment:
             if self.dynamics.makes_schedules:
                 self.schedules = self.dynamics.schedules(self.state.world)
             result.gave_way = self._totals.gave_way(self.constraints.unit)
+            result.requested = (self._totals.requested / self.constraints.unit).sum(axis=2)
             self._over = True
             if self.autoreset:
                 self._begin_episodes()

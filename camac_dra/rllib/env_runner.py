@@ -120,7 +120,8 @@ class ArrayEnv:
         """Show callbacks the metrics of the episodes that ``result`` ended."""
         for index, env_index in enumerate(np.flatnonzero(result.done) if result.episodes else ()):
             self.stand_ins[env_index].episode_measures = result.episodes[index]
-            if result.gave_way is not None:
+            if result.gave_way is not None and result.requested is not None:
+                self.stand_ins[env_index].requested = result.requested[index]
                 self.stand_ins[env_index].gave_way = result.gave_way[index]
 
     def restart(self, result: StepResult) -> None:

@@ -46,6 +46,7 @@ class RLlibEnvironment(MultiAgentEnv):
     """
 
     gave_way: np.ndarray
+    requested: np.ndarray  # (N,) denominators of ``gave_way``
     shows_rows = True  # see `ThirdPartyEnvironment`
 
     def __init__(self, config: Mapping[str, Any], agreement: Agreement | None = None) -> None:
@@ -116,8 +117,8 @@ class RLlibEnvironment(MultiAgentEnv):
         rewarded = dict(itertools.compress(rewards, result.active[0]))
         observations = self._env.observations(everybody=over)
         infos = self._env.infos(result)
-        if result.gave_way is not None:
-            self.gave_way = result.gave_way[0]
+        if result.gave_way is not None and result.requested is not None:
+            self.gave_way, self.requested = result.gave_way[0], result.requested[0]
         observed_infos = {agent: infos[agent] for agent in observations}
         return observations, rewarded, {"__all__": False}, {"__all__": over}, observed_infos
 
