@@ -14,10 +14,12 @@ from camac_dra.environment.third_party.conflicts import (
     GAVE_WAY,
     RATE,
     ClaimSettings,
+    conflict_metrics,
     gave_way_by_agent,
 )
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.rllib.env_runner import ArrayEnv
+from camac_dra.training.episode_means import mean_episode_metrics
 from camac_dra.training.metrics import CONFLICTS
 from camac_dra.utils.errors import ConfigurationError
 
@@ -31,7 +33,7 @@ class ConflictResolution(RLlibCallback):
 
         config.callbacks(partial(ConflictResolution, "weighted_random"))
 
-    ``result["env_runners"]["conflicts"]`` holds these metrics, averaged over recent episodes:
+    ``result["env_runners"]["conflicts"]`` holds these metrics of an env runner's recent episodes together:
 
     - ``rate``: the fraction of steps in which the agents requested more than a capacity limit allows. It is
       computed for each limit, and then averaged over the limits. In a shop, it is the fraction of the
@@ -88,31 +90,36 @@ class ConflictResolution(RLlibCallback):
                     raise error
 
     @cached_property
-    def _recent_conflicts(self) -> deque[np.ndarray]:
-        """The rate, the fairness and each agent's ``gave_way`` in the latest episodes."""
+    def _episodes(self) -> deque[dict[str, float]]:
+        """The metrics of the latest episodes."""
         return deque(maxlen=_WINDOW)
 
-    def on_episode_end(self, *, env: Any, env_index: int, metrics_logger: Any, **kwargs: Any) -> None:
-        """Log the conflict metrics of the recent episodes."""
+    @cached_property
+    def _requests(self) -> deque[np.ndarray]:
+        """The amounts (2, N) that were denied and requested in the latest episodes of a built-in problem."""
+        return deque(maxlen=_WINDOW)
+
+    def on_episode_end(self, *, env: Any, env_index: int, **kwargs: Any) -> None:
+        """Record the conflicts of an episode."""
         if _has_claims(env):
-            episode = env.stand_ins[env_index].episode_measures
-            summary = {
-                "rate": episode[RATE],
-                "fairness": episode[FAIRNESS],
-                GAVE_WAY: gave_way_by_agent(episode),
-            }
-            metrics_logger.log_dict(summary, key=CONFLICTS, reduce="mean", window=_WINDOW)
+            self._episodes.append(conflict_metrics(env.stand_ins[env_index].episode_measures))
             return
-        finished_env = env.envs[env_index].unwrapped
-        metrics = finished_env.episode_measures
-        self._recent_conflicts.append(
-            np.append([metrics["conflict_rate"], metrics["jain"]], finished_env.gave_way)
-        )
-        if isinstance(env, ArrayEnv) and env_index < env.num_envs - 1:
-            return  # its episodes end together, and logging each would take longer than playing it
-        rate, fairness, *gave_way = np.mean(self._recent_conflicts, axis=0).tolist()
-        by_agent = dict(zip(finished_env.core.agent_ids, gave_way, strict=True))
-        conflicts = {"rate": rate, "fairness": fairness, "gave_way": by_agent}
+        finished = env.envs[env_index].unwrapped
+        self._episodes.append({key: finished.episode_measures[key] for key in (RATE, FAIRNESS, "demanded")})
+        self._requests.append(np.stack([finished.gave_way * finished.requested, finished.requested]))
+        self._agent_ids: list[str] = finished.core.agent_ids
+
+    def on_sample_end(self, *, metrics_logger: Any, **kwargs: Any) -> None:
+        """Log the conflict metrics of the recent episodes."""
+        if not self._episodes:
+            return
+        means = mean_episode_metrics(self._episodes)
+        by_agent = gave_way_by_agent(means)
+        if self._requests:
+            denied, requested = np.sum(self._requests, axis=0)
+            shares = np.divide(denied, requested, out=np.zeros_like(denied), where=requested > 0.0)
+            by_agent = dict(zip(self._agent_ids, shares.tolist(), strict=True))
+        conflicts = {"rate": means[RATE], "fairness": means[FAIRNESS], GAVE_WAY: by_agent}
         metrics_logger.log_dict(conflicts, key=CONFLICTS, window=1)
 
 

@@ -2,7 +2,7 @@
 
 import logging
 import math
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -11,6 +11,7 @@ import numpy as np
 
 from camac_dra.migrations.stored_state import complete_metrics
 from camac_dra.reporting.reports import MetricsExporter, flatten_metrics
+from camac_dra.training.episode_means import mean_episode_metrics
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.files import StrPath
 
@@ -281,21 +282,11 @@ def _downsample(evaluations: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
     return [evaluation for evaluation in evaluations if evaluation["iteration"] in kept]
 
 
-def mean_episode_metrics(episodes: Iterable[Mapping[str, float]]) -> dict[str, float]:
-    """Return the mean of each metric over the episodes that report it."""
-    columns: dict[str, list[float]] = {}
-    for episode in episodes:
-        for name, value in episode.items():
-            columns.setdefault(name, []).append(value)
-    return {name: float(np.mean(column)) for name, column in columns.items()}
-
-
-def pop_by_agent(episodes: Sequence[dict[str, float]], prefix: str) -> Row:
-    """Remove the metrics whose names are ``prefix`` and an agent's id, and return their means by id."""
-    return mean_episode_metrics(
-        {key.removeprefix(prefix): episode.pop(key) for key in list(episode) if key.startswith(prefix)}
-        for episode in episodes
-    )
+def pop_by_agent(rows: Sequence[Row], prefix: str) -> Row:
+    """Remove the metrics whose names are ``prefix`` and an agent's id, and return the latest values by id."""
+    return {
+        key.removeprefix(prefix): row.pop(key) for row in rows for key in list(row) if key.startswith(prefix)
+    }
 
 
 def iteration_row(

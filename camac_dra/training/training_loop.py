@@ -419,12 +419,12 @@ class TrainingLoop:
             time.sleep(IDLE_SECONDS)
             return
         self._masked_agents.update(pop_by_agent(episodes, MASKED))
-        gave_way = pop_by_agent(episodes, f"{GAVE_WAY}/")
         if not before["episodes"]:
             with suppress(OutOfTimeError):
                 self.task.check_payoff(episodes)
         self._rate = (counters["agent_steps"] - before["agent_steps"]) / (time.perf_counter() - started)
         row = iteration_row(result, counters, episodes)
+        gave_way = pop_by_agent([row], f"{GAVE_WAY}/")
         self.history.add_iteration(row, episodes)
         self.history.seconds = self._seconds()
         self.on_iteration(row)

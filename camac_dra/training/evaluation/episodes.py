@@ -30,6 +30,7 @@ from camac_dra.environment.vector_api import StepResult
 from camac_dra.environment.vector_environment import UnobservedEnvironment, VectorEnvironment
 from camac_dra.models.heuristics import RequestPolicy
 from camac_dra.reporting.statistics import Interval, stratified_bootstrap_interval
+from camac_dra.training.episode_means import episode_weights, mean_episode_metrics
 from camac_dra.training.evaluation.ledger import Bookkeeper, Ledger, optimum_ledger
 from camac_dra.training.evaluation.progress import advance_stage
 from camac_dra.training.evaluation.verdict import NO_MESSAGES
@@ -90,19 +91,26 @@ class EvaluationResult(Method):
 
     @property
     def scores(self) -> np.ndarray:
-        """The score (E,) of each episode; higher is better."""
-        return self.score_metric.factor * self.episodes[self.score_metric.key]
+        """The score (E,) of each episode; higher is better. A rate is scaled by its `episode_weights`."""
+        return self.score_metric.factor * self._weighted(self.score_metric.key)
 
     @property
     def score(self) -> float:
         """The mean score."""
-        return self.score_metric.factor * float(self.episodes[self.score_metric.key].mean())
+        return self.score_metric.factor * float(self._weighted(self.score_metric.key).mean())
 
     def means(self) -> dict[str, float]:
-        """Return every metric's mean over the episodes, plus ``avg_reward`` and ``std_reward``."""
+        """Return the `mean_episode_metrics`, plus ``avg_reward`` and ``std_reward``."""
         reward = self.episodes["reward"]
-        means = {name: float(values.mean()) for name, values in self.episodes.items()}
+        means = mean_episode_metrics(self._by_episode())
         return {"avg_reward": means["reward"], "std_reward": float(reward.std()), **means}
+
+    def _weighted(self, name: str) -> np.ndarray:
+        return self.episodes[name] * episode_weights(name, self._by_episode())
+
+    def _by_episode(self) -> list[dict[str, float]]:
+        rows = zip(*self.episodes.values(), strict=True)
+        return [dict(zip(self.episodes, row, strict=True)) for row in rows]
 
 
 @dataclass(frozen=True)

@@ -290,15 +290,8 @@ def _format_row(row: Row) -> list[str]:
 
 
 def _demand_shares(measures: Mapping[str, float]) -> tuple[float, float, float]:
-    """Return the served, lost and waiting shares of the total demand of all episodes.
-
-    In a mean of each episode's shares, quiet days would hide the shortages of busy ones.
-    """
-    demanded = measures["demanded"]
-    if demanded <= 0.0:
-        return 1.0, 0.0, 0.0
-    served, lost = measures["served"] / demanded, measures["lost"] / demanded
-    return served, lost, max(1.0 - served - lost, 0.0)
+    """Return the served, lost and waiting shares of the total demand of all episodes."""
+    return measures["served_share"], measures["lost_share"], measures["waiting_share"]
 
 
 def notes(comparison: Comparison) -> str:
