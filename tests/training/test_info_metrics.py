@@ -1,6 +1,7 @@
 """The simulator's own metrics, from its infos to the results that they decide."""
 
 import json
+from dataclasses import replace
 from pathlib import Path
 
 import gymnasium
@@ -94,11 +95,12 @@ def read(path: Path):
     return json.loads(path.read_text())
 
 
-def reduced(reduction, *steps):
+def reduced(reduction, *steps, deciding="x"):
     metrics = InfoMetrics({"x": reduction}, ["a", "b"], 1)
+    metrics.deciding = deciding
     for infos in steps:
         metrics.add(0, infos)
-    return metrics.finish(0)["info/x"]
+    return metrics.finish(0).get("info/x")
 
 
 @pytest.mark.parametrize(
@@ -169,12 +171,56 @@ def test_a_value_must_be_one_number(value):
         reduced("last", {"x": value})
 
 
-def test_a_missing_key_is_an_error_in_the_first_episode_that_lists_the_others():
-    env = ThirdPartyFactory(f"{__name__}.Junctions", metrics={"dealy": "last"})(1, 0)
+@pytest.mark.parametrize("reduction", ["last", "sum", "mean"])
+@pytest.mark.parametrize("missing", [{}, {"x": None}, {"x": np.nan}])
+def test_a_step_without_a_value_is_left_out_of_a_plotted_metric(reduction, missing):
+    assert reduced(reduction, missing, {"x": 2}, missing, deciding=None) == 2
+    assert reduced(reduction, missing, deciding=None) is None
+
+
+def test_each_world_of_a_batch_leaves_out_its_own_missing_values():
+    metrics = InfoMetrics({"x": "mean"}, ["a"], 2)
+    for values in ([4.0, np.nan], [np.nan, np.nan]):
+        metrics.add(slice(None), {"a": {"x": np.array(values)}})
+    assert [metrics.finish(world) for world in range(2)] == [{"info/x": 4.0}, {}]
+
+
+class QuietDays(Junctions):
+    """Reports the episode's first load as ``wait``, unless it is low."""
+
+    def step(self, actions):
+        *results, infos = super().step(actions)
+        if self.loads[0, 0] > 0.5:
+            infos["wait"] = self.loads[0, 0]
+        return *results, infos
+
+
+def test_an_episode_without_a_plotted_metric_is_left_out_of_its_mean():
+    factory = ThirdPartyFactory(f"{__name__}.QuietDays", metrics={"wait": "last", "fire": "sum"})
+    row = run_baseline("eager", eager, factory, 8, 0)  # one after another, in the same buffers
+    waits = row.metrics["wait"][~np.isnan(row.metrics["wait"])]
+    assert 1 < len(waits) < 8
+    assert row.means()["info/wait"] == pytest.approx(waits.mean())
+    assert "info/fire" not in row.means()
+    comparison = ThirdPartyComparison([row, replace(row, name="random")], 8, 0)
+    shown = comparison.to_dict()["rows"][0]["metrics"]
+    assert (shown["wait"]["estimate"], shown["fire"]["estimate"]) == (pytest.approx(waits.mean()), None)
+    assert comparison.cells()[1][0][2] == "–"
+    assert "No test episode has 'fire'" in comparison.caption()
+
+
+def test_a_misspelt_plotted_metric_is_refused_before_training():
+    config = build_config(settings(metrics={"delay": "sum", "stepz": "last"}))
+    with pytest.raises(ConfigurationError, match="Did you mean 'steps'"):
+        task_for(config).check_episodes()
+
+
+def test_a_missing_score_is_an_error_in_the_first_episode_that_lists_the_other_keys():
+    env = ThirdPartyFactory(f"{__name__}.Junctions", metrics={"dealy": "last"}, score_metric="dealy")(1, 0)
     env.reset()
     for _ in range(STEPS - 1):
         env.step(np.zeros((1, 2), int))
-    with pytest.raises(ConfigurationError, match=r"had 'dealy'.*these keys: 'delay', 'steps'$"):
+    with pytest.raises(ConfigurationError, match=r"had 'dealy'.*these keys: 'delay', 'steps'\. Every"):
         env.step(np.zeros((1, 2), int))
 
 
