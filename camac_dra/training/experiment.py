@@ -336,8 +336,10 @@ class Experiment(AbstractContextManager["Experiment"]):
             display.say(lost)
         if moved := self.run.checkpoints.set_aside_after(checkpoint.iteration):
             display.say(f"Moved {counted(len(moved), 'later checkpoint')} to {moved[0].parent}")
-        if changed:
-            display.say(f"{min(changed)} has changed, so the stored checkpoints are validated again")
+        has_same_sides = all(map(self.loop.task.has_same_sides, self.loop.history.evaluations))
+        if changed or not has_same_sides:
+            subject = min(changed, default="The division into sides")
+            display.say(f"{subject} has changed, so the stored checkpoints are validated again")
             with preserved_global_generators(), spread_over(self.algorithm, self.config):
                 self.loop.history.evaluations = validate_again(self.run.checkpoints.folder, self.config)
         self.run.write_config(self.config)

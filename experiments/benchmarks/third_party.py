@@ -56,7 +56,8 @@ from camac_dra.config.config_loader import as_yaml, build_config
 from camac_dra.config.schema import Config
 from camac_dra.environment.third_party import ThirdPartyFactory
 from camac_dra.training.evaluation.third_party.comparison import BatchPolicy, RandomPolicy, run_policy
-from camac_dra.training.evaluation.third_party.competition import find_sides, plan_match
+from camac_dra.training.evaluation.third_party.competition import plan_match
+from camac_dra.training.evaluation.third_party.sides import find_sides
 from camac_dra.training.starting_weights import with_starting_weights
 from camac_dra.utils.files import atomic_write_bytes, json_bytes
 

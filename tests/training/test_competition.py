@@ -18,11 +18,8 @@ from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.environments import check_training_setup
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
 from camac_dra.training.evaluation.tasks import task_for
-from camac_dra.training.evaluation.third_party.competition import (
-    Champion,
-    find_sides,
-    plan_competitive_metrics,
-)
+from camac_dra.training.evaluation.third_party.competition import Champion, plan_competitive_metrics
+from camac_dra.training.evaluation.third_party.sides import find_sides
 from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.studies import benchmark, search
 from camac_dra.training.studies.benchmark_report import BenchmarkResults

@@ -21,7 +21,8 @@ from camac_dra.reporting.progress import render_as_text
 from camac_dra.run import main
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.third_party.comparison import RandomPolicy, run_baseline, run_policy
-from camac_dra.training.evaluation.third_party.competition import comparable_score, find_sides
+from camac_dra.training.evaluation.third_party.competition import comparable_score
+from camac_dra.training.evaluation.third_party.sides import find_sides
 from camac_dra.training.evaluation.third_party.third_party_result import EpisodeReturns, ThirdPartyComparison
 from camac_dra.training.studies.benchmark import earned
 from camac_dra.utils.errors import ConfigurationError

@@ -28,9 +28,10 @@ QUESTION = re.compile(
 )
 ALLOWED = {
     # The implementation of `find_sides`.
-    "evaluation/third_party/competition.py": [
+    "evaluation/third_party/sides.py": [
         "problem.competitive is False",
-        "problem.competitive or (_sums_to_zero(first) and _is_zero_sum(factory))",
+        "problem.competitive or _is_zero_sum(factory)",
+        "not (problem.competitive or _is_zero_sum(factory))",
     ],
     # Environments are built without a probe, yet opponents must not hear each other.
     "evaluation/tasks/third_party.py": [

@@ -59,12 +59,17 @@ class ComparisonResult(ABC):
         `build_comparison_page` adds the learning curve, the commands and the settings.
         """
 
+    def _highlighted(self) -> str:
+        """Return the first cell of the rows that the table emphasises: by default, the evaluated policy's."""
+        _, rows = self.cells()
+        return rows[0][0]
+
     def table(self) -> Table:
-        """Return the comparison as a terminal table, with the evaluated policy highlighted."""
+        """Return the comparison as a terminal table, with the `_highlighted` rows emphasised."""
         headings, rows = self.cells()
         episodes = "episode" if self.num_episodes == 1 else "episodes"
         title = f"{self.num_episodes} {self.audit.adjective} {episodes}, seed {self.seed}"
         commands = [] if self.verdict is None else self.verdict.terminal_lines()
         return make_result_table(
-            headings, rows, rows[0][0], title=title, caption=self.caption(), commands=commands
+            headings, rows, self._highlighted(), title=title, caption=self.caption(), commands=commands
         )

@@ -16,7 +16,7 @@ from camac_dra.training.evaluation.tasks.third_party import ThirdPartyTask
 def _is_competitive(problem: EnvironmentConfig) -> bool:
     if problem.factory is None:
         return False
-    from camac_dra.training.evaluation.third_party.competition import find_sides  # loads torch
+    from camac_dra.training.evaluation.third_party.sides import find_sides  # loads torch
 
     return bool(find_sides(problem))
 

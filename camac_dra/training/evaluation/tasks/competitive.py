@@ -17,11 +17,12 @@ if TYPE_CHECKING:
     from camac_dra.config.schema import Config
     from camac_dra.environment.heuristic import RequestPolicy
     from camac_dra.models.acting import JointPolicy
-    from camac_dra.training.evaluation.third_party.competition import Champion, CompetitiveComparison
+    from camac_dra.training.evaluation.third_party.competition import Champion
+    from camac_dra.training.evaluation.third_party.competitive_result import CompetitiveComparison
 
 
 class CompetitiveTask(ThirdPartyTask):
-    """Each side plays against random actions, and against the run's best policy so far."""
+    """Each side meets random actions and the run's best policy so far, and in the test each baseline."""
 
     uses_champion = True
     allows_one_start = True  # the opponents vary the games
@@ -57,7 +58,7 @@ class CompetitiveTask(ThirdPartyTask):
 
     def num_matchups(self) -> int:
         """Count the self-play of the policy and of the champion, and each side against both opponents."""
-        from camac_dra.training.evaluation.third_party.competition import find_sides
+        from camac_dra.training.evaluation.third_party.sides import find_sides
 
         return 2 + 2 * len(find_sides(self.config.environment))
 
@@ -70,20 +71,23 @@ class CompetitiveTask(ThirdPartyTask):
     def compare(
         self, policy: RequestPolicy, heuristics: Sequence[str], run: str, learning: RequestPolicy | None
     ) -> CompetitiveComparison:
-        """Compare a trained policy with the baselines, by each side's results against random play."""
+        """Compare a trained policy with the baselines, by its matches against each of them."""
         from camac_dra.training.evaluation.third_party.competition import compare_sides
 
-        expect_stages(3 + len(self._tested.baselines))  # against random play
+        expect_stages(2 * (2 + len(self._tested.baselines)))  # the matches, and the games against random play
         self_play = super().compare(policy, heuristics, run, learning)
         return compare_sides(self._trained(policy), self_play, self._tested, self._pretrained(policy, run))
 
     def baselines(self) -> dict[str, Any]:
         """Add each side's return against random play to the metrics of the baselines."""
-        from camac_dra.training.evaluation.third_party.competition import plan_baseline_matches, side_metrics
+        from camac_dra.training.evaluation.third_party.competition import plan_baselines_against_random
+        from camac_dra.training.evaluation.third_party.competitive_result import side_metrics
 
         summary = super().baselines()
         training = self.config.training
-        planned = plan_baseline_matches(self._tested, training.evaluation_episodes, training.evaluation_seed)
+        planned = plan_baselines_against_random(
+            self._tested, training.evaluation_episodes, training.evaluation_seed
+        )
         for row in summary["rows"]:
             metrics = row["measures"] | side_metrics(planned[row["name"]]())
             row["measures"] = with_metric_score(metrics, self.config.environment)

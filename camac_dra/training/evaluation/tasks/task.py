@@ -122,6 +122,10 @@ class Task(ABC):
         score = self.return_score(evaluation)
         return evaluation if score is None else {**evaluation, "score": score}
 
+    def has_same_sides(self, evaluation: Mapping[str, Any]) -> bool:
+        """Return False if only one of this task and a stored validation takes the problem for a game."""
+        return self.uses_champion == ("against_random" in evaluation)
+
     def num_matchups(self) -> int:
         """Return how many times `plan_score` plays its episodes, at most."""
         return 1

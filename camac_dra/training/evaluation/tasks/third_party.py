@@ -313,7 +313,7 @@ class ThirdPartyTask(Task):
 
 def _is_competitive(problem: EnvironmentConfig, team: PolicyMapping | None) -> bool:
     """Return whether agents that hear each other have opponents."""
-    from camac_dra.training.evaluation.third_party.competition import find_sides
+    from camac_dra.training.evaluation.third_party.sides import find_sides
 
     if team is not None:
         return team.channel.competitive
