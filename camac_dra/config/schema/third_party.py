@@ -134,10 +134,11 @@ class ThirdPartyProblem(Section):
     )
     competitive: bool | None = setting(
         None,
-        "Score each side against random play and against the previous best policy. The sides are the groups "
-        "of agents with a common name prefix or, if there is only one group, the single agents. If null, a "
-        "game is competitive if its returns under random play sum to zero without all being zero.",
+        "Score the agents by matches between sides, instead of as one team. The sides are the groups of "
+        "agents with a common name prefix or, if there is only one group, the single agents. If null, a game "
+        "is competitive if its returns under random play sum to zero, or if its sides' returns are opposed.",
         If.FACTORY,
+        resumable=True,
     )
     metrics: dict[str, Literal["last", "sum", "mean", "total"]] = setting(
         dict,
