@@ -19,7 +19,9 @@ from camac_dra.deployment.runtime.deploy import Request, deploy
 from camac_dra.deployment.runtime.loop import Options
 from camac_dra.environment.third_party import ThirdPartyFactory
 from camac_dra.environment.third_party.conflicts import _weights
+from camac_dra.environment.third_party.conflicts import conflict_metrics
 from camac_dra.training.algorithm import make_algorithm
+from camac_dra.training.episode_means import mean_episode_metrics
 from camac_dra.training.evaluation.third_party.comparison import run_baseline
 from camac_dra.utils.errors import CapabilityError, CheckpointError, ConfigurationError
 from examples import junction_team
@@ -217,6 +219,21 @@ def test_an_episodes_metrics_count_conflicts_and_those_that_gave_way():
     assert episodes[0] == episodes[0] | expected
     assert episodes[0]["jain"] == pytest.approx(1.5**2 / (2 * 1.25))
     assert "gave_way/car_2" not in episodes[0]
+
+
+def test_rates_over_several_episodes_are_ratios_of_totals():
+    env = make_env(3, mechanism="first_come")
+    busy, quiet, idle = [1, 1, 0], [0, 1, 0], [0, 0, 0]
+    for second in (quiet, idle, idle, idle):
+        episodes = env.step(np.array([busy, second, idle])).episodes
+    means = mean_episode_metrics(episodes)
+    expected = {"conflict_rate": 4 / 5, "gave_way": 4 / 9, "gave_way/car_0": 0.0, "gave_way/car_1": 4 / 5}
+    assert conflict_metrics(means) == pytest.approx(expected | {"jain": 1.2**2 / (2 * 1.04)})
+    assert conflict_metrics(mean_episode_metrics(episodes[2:])) == {
+        "conflict_rate": 0,
+        "jain": 1,
+        "gave_way": 0,
+    }
 
 
 def test_a_restored_episode_repeats_its_lotteries():
