@@ -48,6 +48,7 @@ from camac_dra.training.evaluation.workers.spreading import is_spread
 from camac_dra.training.global_generators import preserved_global_generators, seed_global_generators
 from camac_dra.training.initial_agents import InitialAgents, initial_provenance, load_initial_agents
 from camac_dra.training.persistence.inputs import OutputWatch, changed_inputs, changed_inputs_error
+from camac_dra.training.persistence.lineage import EarlierTraining, earlier_trainings
 from camac_dra.training.persistence.run_directory import (
     COMPARISON,
     COMPARISON_TEXT,
@@ -124,11 +125,13 @@ class Experiment(AbstractContextManager["Experiment"]):
         outputs: OutputWatch,
         team: PolicyMapping | None = None,
         initial: InitialAgents | None = None,
+        earlier: Sequence[EarlierTraining] = (),
     ) -> None:
         """Build the algorithm and the training loop.
 
         ``team`` maps agents to policies. When a run is resumed, it is the mapping stored in the checkpoint.
-        A new run starts from the weights of the ``initial`` agents, if there are any.
+        A new run starts from the weights of the ``initial`` agents, if there are any. ``earlier`` holds
+        their trainings, which every checkpoint records.
         """
         self.config = config
         self.run = run
@@ -143,7 +146,7 @@ class Experiment(AbstractContextManager["Experiment"]):
             stack.enter_context(run_scope())
             stack.callback(outputs.record, run, after_training=True)  # when all environments are closed
             stack.enter_context(spare_processes())
-            stack.enter_context(task_for(config, probe=False).prepared_checks())
+            stack.enter_context(task_for(config, probe=False).prepared_checks(earlier))
             processes = count_extra_processes(config)
             stack.enter_context(
                 ray_session(
@@ -179,6 +182,7 @@ class Experiment(AbstractContextManager["Experiment"]):
             with spread_over(self.algorithm, config):  # recognising a competitive game takes episodes
                 self.loop = TrainingLoop(config, self.algorithm, run, options.display, options.address)
             self.loop.startup_seconds = startup_seconds
+            self.loop.earlier_trainings = earlier
             stack.enter_context(reused_instances())
             outputs.record(run)
             self._session = stack.pop_all()
@@ -216,7 +220,9 @@ class Experiment(AbstractContextManager["Experiment"]):
             run.add_provenance(_provenance(config) | initial_provenance(config))
             if (message := describe_trace_costs(config.environment)) is not None:
                 options.display.say(message)
-            experiment = cls(config, run, options, outputs, initial=initial)
+            experiment = cls(
+                config, run, options, outputs, initial=initial, earlier=earlier_trainings(config)
+            )
             undo.callback(experiment._session.close)
             if probes_later:
                 experiment.loop.task.check_episodes()
@@ -286,7 +292,8 @@ class Experiment(AbstractContextManager["Experiment"]):
             changed |= changes.keys() & {"environment.reward_fn"}
             if changed and same_command and read_metrics(run.path).get("status") != Status.FAILED.value:
                 raise changed_inputs_error(run.path, changed)
-            experiment = cls(config, run, options, outputs, team)
+            earlier = earlier_trainings(config, str(source))
+            experiment = cls(config, run, options, outputs, team, earlier=earlier)
             undo.callback(experiment.close)
             with reporting_corruption(source):
                 experiment.loop.restore(checkpoint.without_replay() if changed else checkpoint)

@@ -47,6 +47,7 @@ from camac_dra.training.metrics import (
     policy_breakdown,
     pop_by_agent,
 )
+from camac_dra.training.persistence.lineage import EarlierTraining, as_stored
 from camac_dra.training.persistence.run_directory import RunDirectory
 from camac_dra.training.rescoring import rescore_checkpoints
 from camac_dra.training.resume_command import resume_command, without_cluster
@@ -94,6 +95,7 @@ class TrainingLoop:
         signal_number: the signal that ended ``run``, if any.
         halfway: the agents after half of the run's steps or time, or at the start of a later session.
         startup_seconds: the time that it took to start Ray and the workers.
+        earlier_trainings: those of the run's initial agents, which its checkpoints record.
         resume_command: the shell command that messages suggest for continuing the run.
         measure: an optional evaluation function that replaces `validate`. Its result must include ``score``.
         on_iteration: called with each iteration's metrics, after they have been recorded.
@@ -115,6 +117,7 @@ class TrainingLoop:
         self.history = TrainingHistory()
         self.signal_number: int | None = None
         self.startup_seconds = 0.0
+        self.earlier_trainings: Sequence[EarlierTraining] = ()
         self.resume_command = ""
         if run is not None:
             self.resume_command = resume_command(["resume", run.path, *trust_arguments(config)], address)
@@ -184,7 +187,7 @@ class TrainingLoop:
             optimizers=state["learner"].pop("optimizers"),
             state={"algorithm": state, "global_generators": global_generators(), "data": self._data_digests},
             config=self._config_text,
-            metrics=self.history.to_metrics(),
+            metrics=self.history.to_metrics() | as_stored(self.earlier_trainings),
             team=replace(team, masked_agents=team.masked_agents | self._masked_agents),
             iteration=self.algorithm.counters.iterations,
             env_steps=self.algorithm.counters.env_steps,

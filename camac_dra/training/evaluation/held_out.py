@@ -1,13 +1,14 @@
 """Decides whether a scenario's test episodes are held out, and how many of them are distinct.
 
 Recorded data are compared by content, see `Dynamics.data_records`. Generated episodes are held out by their
-seed, unless nothing in them is random. For third-party environments, see `repeats`.
+seed, unless nothing in them is random. The data of a run's initial agents count as its training data. For
+third-party environments, see `repeats`.
 
 Axes: E test episodes, B episodes of a batch, J records.
 """
 
 import hashlib
-from collections.abc import Hashable, Iterator, Sequence
+from collections.abc import Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields, is_dataclass, replace
 from itertools import compress, groupby
 from typing import Any
@@ -111,7 +112,7 @@ def audit_episodes(
     """Audit the episodes that `evaluate` plays with the same arguments, without running a policy.
 
     ``run`` is the folder of the ``training``, whose digests show whether a file has changed since. A user's
-    scenario is built from the ``training`` only if ``trusted``, or else ``problem``, names the same code.
+    scenario is built from a training only if ``trusted``, or else ``problem``, names the same code.
     """
     fingerprints, batches = _survey(problem, num_episodes, seed)
     played = [key for records in batches for key in _played_keys(records)]
@@ -123,15 +124,35 @@ def audit_episodes(
     )
     if training is None:
         return audit
-    if not _code_names(training.environment) <= _code_names(trusted or problem):
-        return replace(audit, num_trained_on=None if batches else 0)
-    training = training.with_value("environment.dynamics.kind", str(training.environment.dynamics.kind))
-    try:
-        if batches:
-            return replace(audit, num_trained_on=_count_trained_on(played, training, run))
-        return replace(audit, num_trained_on=len(fingerprints) * _is_same_instance(problem, training))
-    except CamacError:
-        return replace(audit, num_trained_on=None)
+    masks = []  # of the played items, by training; None if its data are unknown
+    for config, digests in _trainings(training, run):
+        if config is None or not _code_names(config.environment) <= _code_names(trusted or problem):
+            masks.append(None if batches else np.zeros(audit.num_played, bool))
+            continue
+        config = config.with_value("environment.dynamics.kind", str(config.environment.dynamics.kind))
+        try:
+            if batches:
+                masks.append(_trained_on(played, config, digests))
+            else:
+                masks.append(np.full(audit.num_played, _is_same_instance(problem, config)))
+        except CamacError:
+            masks.append(None)
+    known = [mask for mask in masks if mask is not None]
+    count = int(np.any(known, axis=0).sum())
+    return replace(audit, num_trained_on=count if count or len(known) == len(masks) else None)
+
+
+def _trainings(training: Config, run: str | None) -> Iterator[tuple[Config | None, Mapping[str, str]]]:
+    """Yield the settings, if known, and the files' digests of a training and of its initial agents'."""
+    from camac_dra.training.persistence.lineage import earlier_trainings  # these two load torch
+    from camac_dra.training.persistence.run_directory import find_run_directory, recorded_data
+
+    folder = None if run is None else find_run_directory(run)
+    yield training, {} if folder is None else recorded_data(folder)
+    for earlier in earlier_trainings(training, run):
+        config = earlier.config()
+        if config is None or config.environment.factory is None:
+            yield config, earlier.data
 
 
 def _code_names(problem: EnvironmentConfig) -> set[str]:
@@ -165,23 +186,21 @@ def _played_keys(records: Records) -> list[tuple[Hashable, Hashable]]:
     return list(pairs if records.played is None else compress(pairs, records.played))
 
 
-def _count_trained_on(
-    played: Sequence[tuple[Hashable, Hashable]], training: Config, run: str | None
-) -> int | None:
-    """Return how many ``played`` items are in the training data, or None if their file has changed."""
-    from camac_dra.training.persistence.run_directory import find_run_directory, recorded_data
-
+def _trained_on(
+    played: Sequence[tuple[Hashable, Hashable]], training: Config, digests: Mapping[str, str]
+) -> np.ndarray | None:
+    """Return a mask of the ``played`` items in the training data, or None if their file has changed."""
     if (records := _build(training.environment, 1).data_records()) is None:
-        return 0
-    if run is not None and (folder := find_run_directory(run)) is not None:
-        digest = data_digests(training).get(records.path)
-        if recorded_data(folder).get(records.path, digest) != digest:
-            return None
+        return np.zeros(len(played), bool)
+    if records.path in digests and digests[records.path] != data_digests(training).get(records.path):
+        return None
     keys, aliases = set(records.keys), set(records.aliases or ())
     min_run = min(records.min_run, len(played), len(keys))
-    runs = groupby(key in keys or alias in aliases for key, alias in played)
-    lengths = (len(list(group)) for is_known, group in runs if is_known)
-    return sum(length for length in lengths if length >= min_run)
+    mask: list[bool] = []
+    for is_known, group in groupby(key in keys or alias in aliases for key, alias in played):
+        length = len(list(group))
+        mask += [is_known and length >= min_run] * length
+    return np.array(mask, bool)
 
 
 def _is_same_instance(problem: EnvironmentConfig, training: Config) -> bool:

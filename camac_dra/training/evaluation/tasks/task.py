@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from camac_dra.training.evaluation.background.baseline_jobs import BaselineJob
     from camac_dra.training.evaluation.result import ComparisonResult
     from camac_dra.training.evaluation.third_party.competition import Champion
+    from camac_dra.training.persistence.lineage import EarlierTraining
 
 BaselineKind = Literal["rule", "search"]
 
@@ -168,8 +169,11 @@ class Task(ABC):
         """
         return describe_unplayed(episodes, name)
 
-    def prepared_checks(self) -> AbstractContextManager[None]:
-        """Return a block for training, after running the checks that cannot run beside its environments."""
+    def prepared_checks(self, earlier: Sequence[EarlierTraining]) -> AbstractContextManager[None]:
+        """Return a block for training, after running the checks that cannot run beside its environments.
+
+        ``earlier`` holds the trainings of the run's initial agents.
+        """
         return nullcontext()
 
     def make_check_env(self, number: int) -> VectorMultiAgentEnvironment:

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from camac_dra.models.team import PolicyMapping
     from camac_dra.training.evaluation.third_party.competition import Champion
     from camac_dra.training.evaluation.third_party.third_party_result import ThirdPartyComparison
+    from camac_dra.training.persistence.lineage import EarlierTraining
 
 
 class ThirdPartyTask(Task):
@@ -159,11 +160,11 @@ class ThirdPartyTask(Task):
         """Return whether the factory takes an ``EnvContext``."""
         return ThirdPartyFactory.of(self.config.environment).takes_indices
 
-    def prepared_checks(self) -> AbstractContextManager[None]:
+    def prepared_checks(self, earlier: Sequence[EarlierTraining]) -> AbstractContextManager[None]:
         """Look for repeats now, if that takes instances with the indices of training's."""
         from camac_dra.training.evaluation.third_party.repeats import prepared_audits
 
-        return prepared_audits(self.config)
+        return prepared_audits(self.config, earlier)
 
     def plan_score(
         self, policy: RequestPolicy, num_episodes: int, seed: int, champion: Champion | None
