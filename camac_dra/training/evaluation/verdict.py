@@ -234,7 +234,7 @@ def score_scale(compared: ArrayLike, of_all: ArrayLike) -> float:
     It is the mean magnitude of their episodes' scores, ``compared``, or the range of the scores ``of_all``
     policies if that is smaller. So neither a constant in the rewards nor a very bad policy enlarges it.
     """
-    return float(min(np.abs(compared).mean(), np.ptp(of_all)))
+    return float(min(np.abs(compared).mean(), np.ptp(np.asarray(of_all))))
 
 
 def verdict_texts(verdicts: Sequence[Verdict]) -> list[str]:
