@@ -136,7 +136,8 @@ def test_pettingzoo_environments_can_be_trained(
     assert {"training/return_per_agent", "training/loss", "evaluation/score"} <= event_steps(run).keys()
     comparison = json.loads((run / "comparison.json").read_text())
     assert comparison["rows"][0]["name"] == "trained"
-    assert "return per agent" in (run / "comparison.txt").read_text()
+    heading = "opponent's" if "adversary" in factory else "return per agent"
+    assert heading in (run / "comparison.txt").read_text()
 
 
 @pytest.mark.slow

@@ -9,6 +9,7 @@ from camac_dra.training.evaluation.comparison import held_out_measures
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.third_party.competition import Champion
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.run_scope import run_scope
 from tests.environment.other_apis import HERE
 from tests.training.small_runs import SignalAfter, assert_same_training, metrics_of, resume, train
 from tests.training.test_third_party_training import third_party
@@ -77,6 +78,7 @@ def test_costly_validation_plays_a_tenth_of_the_steps_also_after_resuming(short_
 
 
 @pytest.mark.slow
+@run_scope()
 def test_matchups_count_what_a_competitive_validation_plays(tmp_path, monkeypatch):
     config = third_party(tmp_path, f"{HERE}.Nim", 5, training__num_episodes=1)
     policy = load_policy(train(config)[1])
