@@ -200,7 +200,7 @@ def test_an_episode_without_a_plotted_metric_is_left_out_of_its_mean():
     factory = ThirdPartyFactory(f"{__name__}.QuietDays", metrics={"wait": "last", "fire": "sum"})
     row = run_baseline("eager", eager, factory, 8, 0)  # one after another, in the same buffers
     waits = row.metrics["wait"][~np.isnan(row.metrics["wait"])]
-    assert 1 < len(waits) < 8
+    assert 1 < len(set(waits)) == len(waits) < 8
     assert row.means()["info/wait"] == pytest.approx(waits.mean())
     assert "info/fire" not in row.means()
     comparison = ThirdPartyComparison([row, replace(row, name="random")], 8, 0)
