@@ -43,7 +43,7 @@ class ProblemSizes:
 def sizes_of(problem: EnvironmentConfig) -> ProblemSizes:
     """Return the number of agents in a problem, and the sizes of their observations and actions.
 
-    The factory, or the scenario if a deadline is a duration, is built once per process, so it must be trusted
+    The factory, or the scenario if a deadline is a duration, is built once per run, so it must be trusted
     code. If that fails, `allocation_sizes` is returned, and the error surfaces when the caller builds the
     environment.
     """

@@ -54,6 +54,7 @@ class KindScaling(nn.Module):
         """``input_size`` is F + T."""
         super().__init__()
         weights = torch.tensor(columns.kinds_by_id or (1,), dtype=torch.float32)
+        self.num_kinds = columns.num_kinds
         self.size = input_size - len(weights)
         self.has_ids = columns.kinds_by_id is not None
         self.register_buffer("weights", weights, persistent=False)  # (T,)
@@ -78,11 +79,12 @@ class KindScaling(nn.Module):
     def split(self, rows: torch.Tensor) -> tuple[torch.Tensor, ...]:
         """Return the features (n, F) of each kind among inputs (rows, F + T)."""
         kinds = self._kinds(rows)
-        counts = kinds.bincount(minlength=len(self.mean))
+        counts = kinds.bincount(minlength=self.num_kinds)
         return rows[kinds.argsort(stable=True), : self.size].split(counts.tolist())
 
     def _kinds(self, x: torch.Tensor) -> torch.Tensor:
-        return (x[..., self.size :] * self.weights).sum(-1).long()
+        indices = (x[..., self.size :] * self.weights).sum(-1).long()
+        return indices.clamp(0, self.num_kinds - 1)  # checks of a network give it random inputs
 
 
 def readable_scaling(

@@ -139,7 +139,7 @@ def check_stored_networks(config: Config, team: PolicyMapping) -> None:
     """Raise `ModelError` if a user's network would not be loaded from a checkpoint as it was trained."""
     if "." not in config.model.type and "." not in (config.model.body or ""):
         return
-    team = replace(team, policies=team.policies[:1], assignment=(0,) * len(team.agent_ids), kinds=None)
+    team = replace(team, policies=team.policies[:1], assignment=(0,) * len(team.agent_ids))
     (trained,), _ = make_actors(config, team)
 
     def reload() -> Actor:

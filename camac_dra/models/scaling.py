@@ -230,7 +230,7 @@ def stack_scalers(scalers: Sequence[ObservationScaler], assignment: Any) -> Obse
     joint.scale = torch.stack([scaler.scale for scaler in scalers])[indices]
     if joint.kinds is not None:
         tables = [scaler.kinds for scaler in scalers if scaler.kinds is not None]
-        joint.kinds.first_rows = indices * len(joint.kinds.mean)
+        joint.kinds.first_rows = indices * joint.kinds.num_kinds
         for name in ("mean", "scale", "zoom"):
             setattr(joint.kinds, name, torch.cat([getattr(table, name) for table in tables]))
     return joint

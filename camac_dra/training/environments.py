@@ -24,7 +24,6 @@ from camac_dra.training.algorithms.learner import Learner, learner_class_for
 from camac_dra.training.algorithms.ppo import PPO
 from camac_dra.training.algorithms.replay_learner import ReplayLearner
 from camac_dra.training.evaluation.tasks import task_for
-from camac_dra.training.input_ranges import measured_team
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.logger import warn_once
 
@@ -41,17 +40,12 @@ def vector_factory(
     The factory is sent to remote env runners, together with any callable ``reward_fn``. In a third-party
     environment, the agents keep the communication graph and the scaling of ``team``, or else of `new_team`.
     """
-    if team is None and config.environment.factory is not None:
-        team = new_team(config)
     return task_for(config, probe=False).env_factory(team)
 
 
 def new_team(config: Config) -> PolicyMapping:
     """Return a new run's mapping from agents to policies, from a temporary environment."""
-    with closing(task_for(config, probe=False).make_env(1, config.training.seed)) as env:
-        if isinstance(env, TrainingView):
-            return measured_team(config, env)
-        return PolicyMapping.of(env, config.training.policies)
+    return task_for(config, probe=False).new_team()
 
 
 def estimate_run(learner: type[Learner], config: Config, *, on_cluster: bool = False) -> ResourceEstimate:
@@ -104,7 +98,8 @@ def check_training_setup(
         config = config.with_value("training.num_gpus", 0.0)
 
     def check(variant: Config) -> PolicyMapping:
-        factory = task_for(variant, probe=False).env_factory(team)
+        task = task_for(variant, probe=False)
+        factory = task.make_env if team is None else task.env_factory(team)
         with closing(factory(1, config.training.seed)) as env:
             # Raises if the learner does not support the problem.
             learner(config, team or PolicyMapping.of(env, config.training.policies))

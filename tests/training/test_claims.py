@@ -18,8 +18,7 @@ from camac_dra.config.validation import dumped
 from camac_dra.deployment.runtime.deploy import Request, deploy
 from camac_dra.deployment.runtime.loop import Options
 from camac_dra.environment.third_party import ThirdPartyFactory
-from camac_dra.environment.third_party.conflicts import _weights
-from camac_dra.environment.third_party.conflicts import conflict_metrics
+from camac_dra.environment.third_party.conflicts import _weights, conflict_metrics
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.episode_means import mean_episode_metrics
 from camac_dra.training.evaluation.third_party.comparison import run_baseline

@@ -7,7 +7,8 @@ import numpy as np
 import pytest
 from gymnasium import spaces
 
-from camac_dra.models import load_policy
+from camac_dra.models import JointPolicy, load_policy
+from camac_dra.models.policy_loading import make_actors
 from camac_dra.training.environments import check_training_setup
 from camac_dra.training.experiment import Experiment
 from camac_dra.utils.errors import ConfigurationError, ModelError
@@ -53,8 +54,17 @@ def test_an_agent_that_had_masks_needs_one(
         policy.actions(np.zeros((1, 2, 2)))
 
 
-@pytest.mark.parametrize("key", ["avail_actions", "mask"])
-def test_a_mask_under_another_name_in_the_observation_stops_only_a_new_run(key: str, tmp_path: Path) -> None:
+def test_flags_in_the_observation_mask_the_actions_of_a_policy(tmp_path: Path) -> None:
+    options = {"key": "avail_actions"}
+    config = third_party(tmp_path, f"{__name__}.Observed", 3, environment__factory_options=options)
+    team = check_training_setup(config)
+    policy = JointPolicy(make_actors(config, team)[0], team, config)
+    observations = [{"position": [0.0, 0.0], "avail_actions": flags} for flags in ([1, 0], [0, 1])]
+    assert [policy.act(observation, "a") for observation in observations] == [0, 1]
+
+
+def test_an_entry_that_may_be_a_mask_in_the_observation_stops_only_a_new_run(tmp_path: Path) -> None:
+    key = "mask"
     config = third_party(tmp_path, f"{__name__}.Observed", 3, environment__factory_options={"key": key})
     with pytest.raises(ConfigurationError, match=f"the entry '{key}', which would not mask any action"):
         check_training_setup(config)

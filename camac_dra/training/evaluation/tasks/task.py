@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, closing, nullcontext
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Self
 
@@ -65,6 +65,13 @@ class Task(ABC):
         Raises:
             ConfigurationError: the environment cannot be created, or does not suit the settings.
         """
+
+    def new_team(self) -> PolicyMapping:
+        """Return a new run's mapping from agents to policies, from a temporary environment."""
+        from camac_dra.models.team import PolicyMapping
+
+        with closing(self.make_env(1, self.config.training.seed)) as env:
+            return PolicyMapping.of(env, self.config.training.policies)
 
     def env_factory(self, team: PolicyMapping | None) -> Callable[..., VectorMultiAgentEnvironment]:
         """Return `make_env` for a run whose agents are those of ``team``, if they are known yet."""

@@ -76,9 +76,15 @@ class ThirdPartyTask(Task):
             kinds=kinds,
         )
 
+    def new_team(self) -> PolicyMapping:
+        """Add the offsets and ranges of the simulator's observations."""
+        from camac_dra.training.evaluation.third_party.input_ranges import with_measured_ranges
+
+        return with_measured_ranges(super().new_team(), self.config)
+
     def env_factory(self, team: PolicyMapping | None) -> Callable[..., TrainingView]:
-        """Return `make_env` with the graph of ``team``."""
-        return partial(self.make_env, team=team)
+        """Return `make_env` with the graph and the scaling of ``team``, or else of a `new_team`."""
+        return partial(self.make_env, team=team or self.new_team())
 
     def resumed_with(self, team: PolicyMapping) -> Config:
         """Keep the agents in the order of ``team``. With a factory, their names are never saved."""
