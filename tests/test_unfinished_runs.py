@@ -21,6 +21,7 @@ from camac_dra.utils.advice import CALLER
 from camac_dra.utils.logger import warn_once
 
 FIRST = "checkpoints/iteration_000000"
+SECOND = "checkpoints/iteration_000002"
 
 
 @pytest.fixture(scope="module")
@@ -116,9 +117,18 @@ def test_initial_agents_are_trained_but_said_to_be_unchanged(run, score, is_best
     assert ("No later iteration has scored better" in caveat) == is_best
 
 
-@pytest.mark.parametrize(("part", "reason"), [(FIRST, "its agents are untrained"), ("", "its run diverged")])
+def test_a_validated_checkpoint_may_control_a_real_plant_although_its_run_diverged_later(run):
+    set_status(run, Status.DIVERGED)
+    assert describe_unfit(load_policy(run), run) is None
+
+
+@pytest.mark.parametrize(
+    ("part", "reason"), [(FIRST, "its agents are untrained"), (SECOND, "never validated")]
+)
 def test_unfit_agents_may_watch_a_real_plant_but_not_control_it(run, part, reason, capsys):
     set_status(run, Status.DIVERGED)
+    manifest = run / SECOND / "manifest.json"
+    manifest.write_text(json.dumps(json.loads(manifest.read_text()) | {"score": None}))
     command = ["deploy", "--checkpoint", str(run / part), "--plant", "no.such.plant"]
     for options, message in (([], reason), (["--shadow"], "--plant: cannot import")):
         assert main([*command, *options]) == 2

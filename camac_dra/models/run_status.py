@@ -93,9 +93,11 @@ def describe_unfit(policy: JointPolicy, checkpoint: StrPath) -> str | None:
     is_pretrained = policy.config is not None and bidding_spec(policy.config.model.bidding).pretrained
     if policy.name == STARTING_WEIGHTS and not is_pretrained:
         return "its agents are untrained. Choose a later checkpoint"
-    run = find_run_directory(find_checkpoint(checkpoint, prefer_best=True))
-    if run is not None and _read_record(run / METRICS).get("status") == "diverged":
-        return "its run diverged. Resume that with a lower --model.learning_rate"
+    folder = find_checkpoint(checkpoint, prefer_best=True)
+    run = find_run_directory(folder)
+    has_diverged = run is not None and _read_record(run / METRICS).get("status") == "diverged"
+    if has_diverged and read_manifest(folder).score is None:
+        return "it was never validated, and its run diverged later. Choose a validated checkpoint"
     return None
 
 

@@ -380,7 +380,7 @@ def load_agents(
     """Load the request's checkpoint for ``problem``, with its action mode and seed.
 
     Raises:
-        CheckpointError: untrained agents, or those of a diverged run, would control a real plant.
+        CheckpointError: untrained agents, or unvalidated ones of a diverged run, would control a plant.
     """
     assert request.checkpoint is not None
     policy = load_policy_for(request.checkpoint, problem, trust=request.trust or config, env=env)
