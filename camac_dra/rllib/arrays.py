@@ -34,7 +34,7 @@ from camac_dra.rllib.module_parts import NUM_AGENTS
 from camac_dra.rllib.modules import is_centralized, is_fully_connected, is_recurrent
 from camac_dra.rllib.refusals import RECURRENT_UNSUPPORTED, unsupported_settings
 from camac_dra.rllib.sampling_learners import SamplesInLearners, learners_sample
-from camac_dra.rllib.third_party import is_vectorized, script_problem
+from camac_dra.rllib.third_party import is_vectorized, script_problem, settle_sides
 from camac_dra.training.algorithms.learner import as_tensor
 from camac_dra.training.algorithms.ppo import generalized_advantages
 from camac_dra.utils.errors import CapabilityError, ConfigurationError, TrainingDivergedError
@@ -69,6 +69,7 @@ class _Arrays(AlgorithmConfig):
         max_neighbors: int | None = None,
         message_loss: float = 0.0,
         message_delay: float = 0.0,
+        competitive: bool | None = None,
     ) -> Self:
         """Let the agents of your own ``MultiAgentEnv`` hear their neighbours.
 
@@ -84,6 +85,7 @@ class _Arrays(AlgorithmConfig):
             "max_neighbors": max_neighbors,
             "message_loss": message_loss,
             "message_delay": message_delay,
+            "competitive": competitive,
         }
         script_problem(settings)
         self.topology_settings = settings
@@ -206,6 +208,7 @@ class _StopsOnErrors(LazyLogFolder):
 
     def setup(self, config: AlgorithmConfig) -> None:
         ensure_ray()  # RLlib would start one that listens on the network
+        settle_sides(self.config)  # once, for all env runners
         super().setup(config)
         lock_metrics(self)
         raise_reported_errors(algorithm=self)
@@ -240,6 +243,7 @@ class PPOArrays(_Arrays, PPOConfig):
     """Configuration for a variant of RLlib's PPO that stores its samples in arrays.
 
     Batch sizes count agent steps: one environment step with three active agents counts as 3.
+    ``vf_clip_param`` defaults to infinity, since a critic learns nothing from the errors that it clips.
     """
 
     algorithm = ArrayPPO
@@ -247,6 +251,7 @@ class PPOArrays(_Arrays, PPOConfig):
     def __init__(self, algo_class: Any = None) -> None:
         super().__init__(algo_class)
         self.count_steps_by = "agent_steps"  # the same unit as minibatch_size
+        self.vf_clip_param = float("inf")
 
     def _to_batch(self) -> ConnectorV2:
         return ArraysToBatch(self.gamma, self.lambda_)

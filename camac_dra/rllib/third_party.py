@@ -18,7 +18,9 @@ from camac_dra.environment.third_party.neighbours import check_can_hear, communi
 from camac_dra.environment.third_party.spaces import CommonSpaces, without_mask
 from camac_dra.environment.third_party.training_view import TrainingView
 from camac_dra.rllib.internals import registered_creator
+from camac_dra.training.evaluation.third_party.sides import find_sides
 from camac_dra.utils.imports import SCRIPT, portable_path
+from camac_dra.utils.run_scope import run_scope
 
 MIN_EPISODE_LIMIT = 10_000  # steps; RLlib has no limit, but environment.factory needs one
 ORDER_TRIALS = 8  # random observations per agent, on which two ways of flattening must agree
@@ -57,6 +59,20 @@ def script_problem(settings: Mapping[str, Any]) -> EnvironmentConfig:
     return build_config({"environment": section, "model": {"type": "attention"}}).environment
 
 
+@run_scope()
+def settle_sides(config: Any) -> None:
+    """Let random play decide ``competitive`` in the ``topology_settings``, if the graph depends on it.
+
+    A configuration from an earlier release lacks that entry, and keeps its graph.
+    """
+    settings = getattr(config, "topology_settings", {})
+    is_open = settings.get("competitive", False) is None and settings["topology"] == "fully_connected"
+    if is_open and env_creator(config.env) is not None:
+        factory = factory_of(config)
+        section = {"factory": factory.path, "factory_options": factory.options, **config.claim_settings}
+        settings["competitive"] = bool(find_sides(script_problem(section)))
+
+
 def vector_environment(config: Any, num_envs: int, seed: int) -> ThirdPartyEnvironment | TrainingView:
     """Return the instances of a configuration's ``MultiAgentEnv``, with neighbours if it has a topology."""
     claims = ClaimSettings.of(script_problem(config.claim_settings)) if config.claim_settings else None
@@ -68,7 +84,7 @@ def vector_environment(config: Any, num_envs: int, seed: int) -> ThirdPartyEnvir
         factory = replace(factory, topology=settings["topology"], max_neighbors=problem.max_neighbors)
     env = factory(num_envs, seed)
     check_can_hear(env, "topology: the agents")
-    neighbours, channel = communication_graph(problem, env.agent_ids, competitive=False)
+    neighbours, channel = communication_graph(problem, env.agent_ids, bool(problem.competitive))
     return TrainingView(
         env, agent_ids=False, team_reward=False, picture=None, neighbours=neighbours, channel=channel
     )

@@ -109,6 +109,7 @@ def test_standard_ppo_and_its_checkpoint_act_alike(ray_cluster: Any, tmp_path: P
     finally:
         algorithm.stop()
     policy = load_policy(tmp_path / "saved")
+    policy.action_mode = "most_likely"
     for agent, steps in episode.agent_episodes.items():
         for step in range(len(steps)):
             action, theirs = policy.act(steps.get_observations(step), agent), steps.get_actions(step)

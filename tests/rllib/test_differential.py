@@ -265,6 +265,7 @@ def save_policies_after_a_league(setup: Setup) -> Any:
     algorithm.env_runner.config.multi_agent(policy_mapping_fn=setup.against("new"))
     save_policies(algorithm, setup.folder / "saved")
     policy = load_policy(setup.folder / "saved")
+    policy.action_mode = "most_likely"
     observation = torch.tensor([[-12.0, 1.0, 20.0]])
     outputs = [algorithm.get_module(name).forward_inference({"obs": observation}) for name in ("main", "new")]
     expected = [3.0 + output["action_dist_inputs"][0, 0].item() for output in outputs]

@@ -86,6 +86,7 @@ def sample_greedily(runner: Any) -> list[tuple[np.ndarray, np.ndarray]]:
 def assert_checkpoint_matches(algorithm: Algorithm, path: Path) -> None:
     save_policies(algorithm, path)
     policy = load_policy(path)
+    policy.action_mode = "most_likely"
     group = algorithm.env_runner_group
     steps = group.foreach_env_runner(sample_greedily, local_env_runner=not group.num_remote_env_runners())[0]
     assert steps

@@ -14,6 +14,7 @@ from ray.rllib.algorithms.algorithm import Algorithm
 from ray.rllib.algorithms.algorithm_config import AlgorithmConfig
 from ray.rllib.algorithms.ppo import PPOConfig
 from ray.rllib.connectors.env_to_module import FlattenObservations, MeanStdFilter
+from ray.rllib.env import MultiAgentEnv
 from ray.rllib.env.wrappers.pettingzoo_env import ParallelPettingZooEnv
 from ray.rllib.examples.envs.classes.multi_agent import MultiAgentCartPole, MultiAgentPendulum
 from ray.rllib.examples.envs.classes.multi_agent.rock_paper_scissors import RockPaperScissors
@@ -170,10 +171,12 @@ def test_script_learns_and_its_checkpoint_acts_and_is_evaluated(
         algorithm.train()
     save_policies(algorithm, tmp_path / "saved")
     policy = load_policy(tmp_path / "saved")
+    policy.action_mode = "most_likely"
     for agent, signal in np.ndindex(2, 2):
         observation = {"observations": np.eye(2)[signal], "action_mask": np.float32([1, 1, 0])}
         assert policy.act(observation, agent) == signal
-    assert evaluate(tmp_path / "saved", "--json", str(tmp_path / "result.json")) == 0
+    options = ("--action_mode", "most_likely", "--json", str(tmp_path / "result.json"))
+    assert evaluate(tmp_path / "saved", *options) == 0
     assert json.loads((tmp_path / "result.json").read_text())["rows"][0]["reward"] == 8.0
 
 
@@ -217,7 +220,7 @@ def test_checkpoint_gives_continuous_actions_in_the_environments_range(
     save_policies(algorithm, tmp_path / "saved")
     observation = torch.tensor([[0.6, 0.8, -1.0]])
     mean = algorithm.get_module("p1").forward_inference({"obs": observation})["action_dist_inputs"][0, 0]
-    action = load_policy(tmp_path / "saved").act(observation[0].numpy(), 1)
+    action = load_policy(tmp_path / "saved").act(observation[0].numpy(), 1, action_mode="most_likely")
     assert action == pytest.approx([2.0 * mean.item()], abs=1e-5)
     assert evaluate(tmp_path / "saved", "--environment.max_episode_length", "6") == 0
 
@@ -230,6 +233,7 @@ def test_flattened_observations_are_saved(build: Build, tmp_path: Path) -> None:
     )
     save_policies(algorithm, tmp_path / "saved")
     policy = load_policy(tmp_path / "saved")
+    policy.action_mode = "most_likely"
     logits = algorithm.get_module("all").forward_inference({"obs": torch.eye(3)})["action_dist_inputs"]
     assert [policy.act(move, "player1") for move in range(3)] == logits.argmax(1).tolist()
 
@@ -317,6 +321,39 @@ def test_script_learns_from_moving_neighbours_and_saves_its_channel(topology, tm
     rows = json.loads((tmp_path / "result.json").read_text())["rows"]
     returns = {row["name"]: row["return_per_agent"]["estimate"] for row in rows}
     assert 9.6 > returns["trained"] > 8.4 > 6.0 > returns["no_messages"]
+
+
+class Tug(MultiAgentEnv):
+    """Two teams of two, whose rewards sum to zero."""
+
+    def __init__(self, config=None):
+        super().__init__()
+        self.agents = self.possible_agents = ["red_0", "red_1", "blue_0", "blue_1"]
+        self.observation_spaces = dict.fromkeys(self.agents, spaces.Box(0.0, 1.0, (1,)))
+        self.action_spaces = dict.fromkeys(self.agents, spaces.Discrete(2))
+
+    def reset(self, *, seed=None, options=None):
+        return dict.fromkeys(self.agents, np.zeros(1, np.float32)), {}
+
+    def step(self, actions):
+        lead = float(actions["red_0"] - actions["blue_0"])
+        rewards = {agent: lead if agent.startswith("red") else -lead for agent in actions}
+        return self.reset()[0], rewards, {"__all__": True}, {"__all__": False}, {}
+
+
+@pytest.mark.parametrize(("competitive", "heard"), [(None, (1,)), (False, (1, 2, 3))])
+def test_script_links_only_agents_of_one_side(competitive, heard, tmp_path, ray_cluster):
+    config = drifting_script("fully_connected", "attention").environment(Tug)
+    algorithm = config.topology("fully_connected", competitive=competitive).build_algo()
+    try:
+        save_policies(algorithm, tmp_path / "saved")
+    finally:
+        algorithm.stop()
+    assert load_policy(tmp_path / "saved").team.neighbours[0] == heard
+
+
+def test_ppo_with_arrays_does_not_clip_its_critics_errors():
+    assert PPOArrays().vf_clip_param == float("inf")
 
 
 def test_script_with_an_unusable_topology_is_refused():

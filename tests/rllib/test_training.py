@@ -78,6 +78,7 @@ def test_algorithm_trains_and_its_saved_policy_takes_the_same_actions(
     assert 0.0 < max(conflicts["gave_way"].values()) <= 1.0
 
     policy = load_policy(tmp_path / "trained")
+    policy.action_mode = "most_likely"
     assert policy.config is not None
     assert policy.config.training.normalize_observations  # as ObservationScaling had it
     assert policy.config.environment.mechanism == "tests.rllib.small.smallest_first"
