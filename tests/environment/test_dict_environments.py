@@ -20,6 +20,7 @@ from camac_dra.environment.third_party.spaces import CommonSpaces
 from camac_dra.training.rollout.credit import Outcomes, RewardCredit
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.logger import warn_once
+from camac_dra.utils.run_scope import run_scope
 from tests.environment import rllib_apis
 from tests.environment.other_apis import Keyed, Nim, make_keyed
 from tests.environment.rllib_apis import TWO, Scripted
@@ -266,9 +267,9 @@ def test_episode_goes_on_without_agents_until_the_simulator_ends_it(idle_flags, 
     assert not caplog.text
 
 
+@run_scope()
 def test_simulator_that_never_sets_all_ends_with_its_last_agent_after_a_bounded_wait(monkeypatch, caplog):
-    warn_once.cache_clear()
-    for name, value in (("MAX_IDLE_STEPS", 50), ("SHORT_WAIT", 5), ("_never_ending", set())):
+    for name, value in (("MAX_IDLE_STEPS", 50), ("SHORT_WAIT", 5)):
         monkeypatch.setattr(gymnasium_envs, name, value)
     for wait in (50, 5):
         simulator, (result,) = play(("", {"a": 1}, ALL_DONE, {}))

@@ -38,6 +38,17 @@ ALLOWED = {
         "problem.observes_neighbours and bool(find_sides(problem))",
         "bool(find_sides(problem))",
     ],
+    # An earlier training has no task, since its code is not trusted. Only one of the same kind is compared.
+    "evaluation/held_out.py": [
+        "config is None or config.environment.factory is None",
+        "config.environment.factory is None",
+    ],
+    "evaluation/third_party/repeats.py": [
+        "(training := record.config()) is None or training.environment.factory is None",
+        "training.environment.factory is None",
+        "trained_in.factory == problem.factory",
+        "trained_in.factory == problem.factory and trusted >= set(iter_strings(trained_in.factory_options))",
+    ],
     # Episodes keep a ledger if there are prices to record, with or without a task.
     "evaluation/episodes.py": ["section.dynamics.has_price_trace"],
     # The training data of a priced task may lack prices.
