@@ -1,6 +1,7 @@
 """The training data of a run's initial agents are its own training data too."""
 
 import shutil
+import sys
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -100,3 +101,12 @@ def test_a_built_in_problem_inherits_its_sources_file():
     assert [audit(first_item).num_trained_on for first_item in (12, 51, 101)] == [9, 0, 20]
     configured("trace", "first.csv", 201)
     assert [audit(first_item).held_out for first_item in (51, 101)] == [None, False]
+
+
+def test_a_simulator_of_a_script_is_replayed_with_the_code_of_the_new_run(monkeypatch):
+    in_script = type("InScript", (Days,), {"__module__": "__main__"})
+    monkeypatch.setattr(sys.modules["__main__"], "InScript", in_script, raising=False)
+    monkeypatch.setattr(sys.modules["__main__"], "__spec__", None)
+    _, first = train(build_config(days(0), {"environment.factory": in_script}))
+    config = build_config(days(10, first, test=0), {"environment.factory": in_script})
+    assert audit_test(config, config).held_out is False
