@@ -77,7 +77,8 @@ class Run:
         """Compare the agents with their baselines, print the table, and return its figures by policy.
 
         The columns are the keys of the rows in ``comparison.json``, joined by dots; in a competitive game,
-        those of its rows ``against_random``. ``overrides`` change the test, as
+        those of its rows ``against_random``, and under ``match.`` the trained agents' results against each
+        policy, which decide the verdict. ``overrides`` change the test, as
         ``{"training.evaluation_episodes": 100}`` does.
         """
         _, config = _agents_and_config(self.checkpoint, self.config, overrides, trust=True)
@@ -90,8 +91,7 @@ class Run:
             warn_once(caveat)
         if has_learned_online(self.checkpoint):
             warn_once(ONLINE_LEARNING_CAVEAT)
-        figures = result.to_dict()
-        return pd.json_normalize(figures.get("against_random", figures["rows"])).set_index("name")
+        return _as_frame(result.to_dict())
 
     @python_call()
     @run_scope()
@@ -205,6 +205,13 @@ def _show(comparison: ComparisonResult) -> None:
     if isinstance(table.caption, str):
         table.caption = for_python(table.caption)
     show(table)
+
+
+def _as_frame(figures: Mapping[str, Any]) -> pd.DataFrame:
+    if "matches" not in figures:
+        return pd.json_normalize(figures["rows"]).set_index("name")
+    matches = pd.json_normalize(figures["matches"]).set_index(["opponent", "side"]).add_prefix("match.")
+    return pd.json_normalize(figures["against_random"]).join(matches, on=["name", "side"]).set_index("name")
 
 
 def _agents_and_config(

@@ -103,8 +103,7 @@ def check_training_setup(
         with closing(factory(1, config.training.seed)) as env:
             # Raises if the learner does not support the problem.
             learner(config, team or PolicyMapping.of(env, config.training.policies))
-            if team is None:
-                _check_summed_rewards(configured, learner)
+            _check_summed_rewards(config, learner)
             task_for(configured, probe=False).check_env(env)
             if team is None and isinstance(env, TrainingView):
                 check_observed_masks(env.spaces, env.masked_agents)

@@ -9,12 +9,14 @@ import pytest
 from gymnasium import spaces
 from pettingzoo import ParallelEnv
 
+import camac_dra
 from camac_dra.config.config_loader import build_config
 from camac_dra.environment.score_metric import ScoreMetric
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.checkpoints import checkpoints_in, read_manifest
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
+from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.third_party import sides
 from camac_dra.training.evaluation.third_party.competitive_result import CompetitiveComparison, SideResult
 from camac_dra.training.evaluation.third_party.sides import find_sides
@@ -204,9 +206,8 @@ def test_a_metric_decides_a_match_unless_all_sides_share_it(theirs, outcome):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("team_reward", [False, True])
-def test_a_game_that_was_stored_as_a_team_is_validated_again_on_resuming(team_reward, tmp_path, monkeypatch):
-    settings = {"training__num_episodes": 8, "training__team_reward": team_reward}
+def test_a_game_that_was_stored_as_a_team_is_validated_again_on_resuming(tmp_path, monkeypatch):
+    settings = {"training__num_episodes": 8}
     with monkeypatch.context() as earlier_release:
         earlier_release.setattr(sides, "_has_opposed_sides", lambda factory: False)
         _, run = train(game("chase", "hunter prey", tmp_path, **settings))
@@ -215,3 +216,20 @@ def test_a_game_that_was_stored_as_a_team_is_validated_again_on_resuming(team_re
     assert ["against_random" in row for row in evaluations] == [True, True]
     scores = {read_manifest(path).score for path in checkpoints_in(run / "checkpoints")}
     assert scores - {None} == {row["score"] for row in evaluations}
+
+
+@pytest.mark.parametrize("summing", [{"training__team_reward": True}, {"model__type": "vdn"}])
+def test_agents_that_learn_from_the_sum_of_their_rewards_are_a_team(summing):
+    assert type(task_for(game("chase", "hunter prey"))).__name__ == "CompetitiveTask"
+    assert type(task_for(game("chase", "hunter prey", **summing))).__name__ == "ThirdPartyTask"
+
+
+@pytest.mark.slow
+def test_evaluate_returns_the_matches_beside_the_games_against_random_play(tmp_path):
+    run = camac_dra.train(game("chase", "hunter prey", tmp_path, training__num_episodes=8), quiet=True)
+    table = run.evaluate().set_index("side", append=True)
+    matches = json.loads((run.folder / "comparison.json").read_text())["matches"]
+    assert matches
+    for match in matches:
+        row = table.loc[match["opponent"], match["side"]]
+        assert row["match.return.estimate"] == pytest.approx(match["return"]["estimate"])

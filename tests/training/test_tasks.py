@@ -32,10 +32,11 @@ ALLOWED = {
         "problem.competitive is False",
         "problem.competitive or _is_zero_sum(factory)",
         "not (problem.competitive or _is_zero_sum(factory))",
+        "problem.competitive is not None",
     ],
     # Environments are built without a probe, yet opponents must not hear each other.
     "evaluation/tasks/third_party.py": [
-        "problem.observes_neighbours and bool(find_sides(problem))",
+        "problem.observes_neighbours and (not trains_as_team(config)) and bool(find_sides(problem))",
         "bool(find_sides(problem))",
     ],
     # An earlier training has no task, since its code is not trusted. Only one of the same kind is compared.
@@ -46,8 +47,6 @@ ALLOWED = {
     "evaluation/third_party/repeats.py": [
         "(training := record.config()) is None or training.environment.factory is None",
         "training.environment.factory is None",
-        "trained_in.factory == problem.factory",
-        "trained_in.factory == problem.factory and trusted >= set(iter_strings(trained_in.factory_options))",
     ],
     # Episodes keep a ledger if there are prices to record, with or without a task.
     "evaluation/episodes.py": ["section.dynamics.has_price_trace"],

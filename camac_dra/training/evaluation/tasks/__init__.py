@@ -21,6 +21,14 @@ def _is_competitive(problem: EnvironmentConfig) -> bool:
     return bool(find_sides(problem))
 
 
+def _trains_as_team(config: Config) -> bool:
+    if config.environment.factory is None:
+        return False
+    from camac_dra.training.evaluation.third_party.sides import trains_as_team  # loads torch
+
+    return trains_as_team(config)
+
+
 KINDS: dict[type[Task], Callable[[EnvironmentConfig], bool]] = {
     CompetitiveTask: _is_competitive,
     ThirdPartyTask: lambda problem: problem.factory is not None,
@@ -42,5 +50,6 @@ def task_for(config: Config, *, probe: bool = True) -> Task:
     Raises:
         ConfigurationError: the environment fails while it is probed, or cannot be split into sides.
     """
-    kinds = (kind for kind in KINDS if probe or kind is not CompetitiveTask)
+    may_be_game = probe and not _trains_as_team(config)
+    kinds = (kind for kind in KINDS if may_be_game or kind is not CompetitiveTask)
     return next(kind for kind in kinds if KINDS[kind](config.environment))(config)

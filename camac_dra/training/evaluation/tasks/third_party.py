@@ -55,7 +55,7 @@ class ThirdPartyTask(Task):
 
         learner = learner_class_for(self.config)
         config = learner.configure(self.config)
-        competitive = _is_competitive(config.environment, team)  # first, since it may play episodes
+        competitive = _is_competitive(self.config, team)  # first, since it may play episodes
         env = ThirdPartyFactory.of(config.environment)(num_envs, seed, states=learner.uses_global_state)
         with ExitStack() as on_error:
             on_error.callback(env.close)
@@ -318,13 +318,14 @@ class ThirdPartyTask(Task):
         return policy
 
 
-def _is_competitive(problem: EnvironmentConfig, team: PolicyMapping | None) -> bool:
+def _is_competitive(config: Config, team: PolicyMapping | None) -> bool:
     """Return whether agents that hear each other have opponents."""
-    from camac_dra.training.evaluation.third_party.sides import find_sides
+    from camac_dra.training.evaluation.third_party.sides import find_sides, trains_as_team
 
     if team is not None:
         return team.channel.competitive
-    return problem.observes_neighbours and bool(find_sides(problem))
+    problem = config.environment
+    return problem.observes_neighbours and not trains_as_team(config) and bool(find_sides(problem))
 
 
 def _graph(
