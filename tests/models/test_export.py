@@ -56,6 +56,7 @@ SPACES = {
     "pictures": ([spaces.Box(0, 255, (90, 130, 1), np.uint8)], [spaces.Box(2.0, 7.0, (2,))]),
     "plain": ([spaces.Dict(seen=VECTOR, action_mask=spaces.MultiBinary(3))], [spaces.Discrete(3)]),
     "mixed": ([VECTOR], [spaces.Tuple([spaces.Discrete(3), spaces.Box(-1.0, 3.0, (1,))])]),
+    "observed": ([spaces.Dict(seen=VECTOR, avail_actions=spaces.MultiBinary(3))], [spaces.Discrete(3)]),
     "text": ([VECTOR, spaces.Dict(note=spaces.Text(3))], [spaces.Discrete(3)] * 2),
 }
 
@@ -412,3 +413,12 @@ def test_moving_neighbours_with_ids_are_named_by_an_input(tmp_path):
     sender = metadata["senders"][3]
     policy.act(rows[0, 0], metadata["agents"][1], neighbours={sender: rows[0, 1]}, senders=[sender])
     np.testing.assert_allclose(policy.memory[0, 1], states[0], atol=1e-5)
+
+
+def test_flags_in_the_observation_mask_the_actions(tmp_path):
+    assert export(third_party(tmp_path, "observed"), tmp_path / "policy.onnx") == 0
+    inputs = {"observation.seen": np.zeros((3, 3), np.float32), "action_mask": np.zeros((3, 3), bool)}
+    [[actions]], _ = run(
+        tmp_path / "policy.onnx", inputs | {"observation.avail_actions": np.eye(3, dtype="f")}
+    )
+    assert actions.tolist() == [0, 1, 2]

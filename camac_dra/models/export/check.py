@@ -42,6 +42,8 @@ def random_inputs(graph: PolicyGraph, rows: int, rng: np.random.Generator) -> di
             inputs[name] = rng.random((rows, *spec.shape), spec.dtype)
         else:
             inputs[name] = rng.integers(spec.low, spec.high, (rows, *spec.shape), spec.dtype)
+    if graph.observed_mask is not None:
+        inputs[graph.observed_mask] = inputs[graph.observed_mask].round()
     if SENDERS in inputs:
         agents = np.array(graph.agents)[inputs.get(AGENT, np.full(rows, -1))]
         everyone = np.arange(len(graph.team.agent_ids))
@@ -86,7 +88,7 @@ class _Reference(JointPolicy):
         agent = graph.agents[row.get(AGENT, -1)]
         observation = _own_observation(graph, OBSERVATION, row)
         mask: Any = None
-        if MASK in row:
+        if MASK in row and (row[MASK].any() or graph.observed_mask is None):
             parts = np.split(row[MASK], np.cumsum(choices(graph.action_space))[:-1])
             mask = np.concatenate([part if part.any() else ~part for part in parts])
         if graph.is_masked:

@@ -26,6 +26,7 @@ from camac_dra.environment.third_party.action_parts import (
     unit_limits,
 )
 from camac_dra.environment.third_party.actions import SIMPLEX_GAIN, common_box, float_bounds, unit_scaling
+from camac_dra.environment.third_party.mask_sources import observed_mask_key
 from camac_dra.environment.third_party.pictures import Picture
 from camac_dra.environment.third_party.spaces import MASK, OBSERVATION, is_plain, without_mask
 from camac_dra.environment.third_party.training_view import needs_kind_index
@@ -81,6 +82,7 @@ class PolicyGraph(nn.Module):
         agents: the indices of these agents in the team. The input ``agent`` is an index into this list.
         observation_key, observation_space: the results of `without_mask`.
         is_masked: whether every observation comes with a mask.
+        observed_mask: the input whose flags stand in for an empty mask, if there is one.
         neighbour_space: of a neighbour's observation, which is flat and padded if the agents' spaces differ.
         inputs: the arguments of `forward`, by name.
         action_outputs: the names of the arrays of an action, one for each of its space's `leaves`.
@@ -98,6 +100,8 @@ class PolicyGraph(nn.Module):
         whole, self.action_space = _own_spaces(team, agents[0])
         self.observation_key, self.observation_space = without_mask(whole)
         self.is_masked = self.observation_space is not whole
+        key = None if self.is_masked else observed_mask_key(whole, self.action_space)
+        self.observed_mask = None if key is None else f"{OBSERVATION}.{key}"
         self.neighbour_space = self.observation_space
         if team.own_spaces is not None and not team.own_spaces.same_observations:
             self.neighbour_space = spaces.Box(-np.inf, np.inf, (math.prod(team.environment_shape),))
@@ -143,7 +147,7 @@ class PolicyGraph(nn.Module):
             scores, state = self.actor(rows), []
         head = self.actor.head
         if MASK in inputs:
-            distribution = head.masked_distribution(scores, self._common_mask(inputs[MASK]).t())
+            distribution = head.masked_distribution(scores, self._common_mask(self._own_mask(inputs)).t())
         else:
             distribution = head.distribution(scores)
         chosen = sample_with(distribution, inputs[NOISE].t()) if NOISE in inputs else distribution.mode()
@@ -189,6 +193,13 @@ class PolicyGraph(nn.Module):
         if team.kinds is not None and needs_kind_index(team.kinds, team.num_ids):
             return torch.cat([rows, torch.tensor(team.kinds.indices)[agents, None].float()], 1)
         return rows
+
+    def _own_mask(self, inputs: Mapping[str, torch.Tensor]) -> torch.Tensor:
+        mask = inputs[MASK]
+        if self.observed_mask is None:
+            return mask
+        observed = inputs[self.observed_mask].flatten(1) > 0.5
+        return mask | (observed & ~mask.any(1, keepdim=True))
 
     def _common_mask(self, mask: torch.Tensor) -> torch.Tensor:
         """Convert the joined masks of an agent's components to the layout of `CommonSpaces.mask_of`."""
