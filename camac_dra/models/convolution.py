@@ -20,6 +20,7 @@ class PictureEncoder(nn.Module):
     """
 
     ranges: torch.Tensor
+    is_compressed: torch.Tensor
 
     def __init__(
         self, picture: Picture, input_size: int, generator: torch.Generator | None, count: int = 1
@@ -31,6 +32,9 @@ class PictureEncoder(nn.Module):
         if picture.ranges is not None:
             ranges = torch.tensor(picture.ranges).t()[..., None, None]  # (2, channels, 1, 1)
             self.register_buffer("ranges", ranges, persistent=False)
+        if picture.compressed:
+            flags = torch.tensor([channel in picture.compressed for channel in range(picture.channels)])
+            self.register_buffer("is_compressed", flags[:, None, None], persistent=False)
         self.output_size = input_size + count * (PICTURE_FEATURES - picture.size)
         if min(picture.resolution) >= _MIN_SIDE_FOR_STRIDES:
             first = nn.Conv2d(picture.channels, 16, 8, stride=4, padding=_padding(picture))
@@ -54,12 +58,18 @@ class PictureEncoder(nn.Module):
         rows = x.reshape(-1, x.shape[-1] // self.count)
         pixels = rows[:, : picture.size].detach().to(torch.float32, copy=True)
         pixels = picture.to_channels_first(pixels, picture.resolution)
-        if picture.ranges is None:
-            features = self.convolutions(pixels.div_(picture.scale))
-        else:
-            features = self.convolutions(pixels.sub_(self.ranges[0]).div_(self.ranges[1]))
+        features = self.convolutions(self._scaled(pixels))
         encoded = torch.cat([self.norm(self.projection(features)), rows[:, picture.size :].float()], dim=1)
         return encoded.reshape(*x.shape[:-1], self.output_size)
+
+    def _scaled(self, pixels: torch.Tensor) -> torch.Tensor:
+        """Scale (rows, channels, height, width), which may be overwritten."""
+        picture = self.picture
+        if picture.compressed:
+            return torch.where(self.is_compressed, pixels.asinh(), pixels / picture.scale)
+        if picture.ranges is not None:
+            return pixels.sub_(self.ranges[0]).div_(self.ranges[1])
+        return pixels.div_(picture.scale)
 
 
 def _padding(picture: Picture) -> tuple[int, int]:

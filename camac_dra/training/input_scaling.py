@@ -31,12 +31,15 @@ def input_scaling(
             return None, picture
         return _new_kinds(config, env, has_ids=has_ids, has_neighbours=has_neighbours), None
     if picture is not None and trained.picture is not None and trained.picture.channels == picture.channels:
-        picture = replace(picture, ranges=trained.picture.ranges)
+        picture = replace(picture, ranges=trained.picture.ranges, compressed=trained.picture.compressed)
     if trained.kinds is None or not _has_same_features(trained, env):  # which loading the weights reports
         return None, picture
     if list(trained.agent_ids) == env.agent_ids:
         return trained.kinds, picture
-    return trained.kinds.for_agents_of(AgentKinds.of(env.spaces, env.agent_groups)), picture
+    kinds = trained.kinds.for_agents_of(AgentKinds.of(env.spaces, env.agent_groups))
+    known = dict(zip(trained.agent_ids, trained.kinds.indices, strict=True))
+    indices = map(known.get, env.agent_ids, kinds.indices, strict=True)
+    return replace(kinds, indices=tuple(indices)), picture
 
 
 def _has_same_features(trained: PolicyMapping, env: ThirdPartyEnvironment) -> bool:

@@ -267,6 +267,19 @@ class Terrain(gymnasium.Env):
         return self.np_random.integers(0, [2, 200, 1], (16, 16, 3), np.uint8), 0.0, False, False, {}
 
 
-def test_a_layer_of_flags_is_scaled_by_its_values_if_all_layers_share_one_bound():
+def test_layers_of_small_integers_stay_readable_if_all_layers_share_one_bound():
     config = build_config(None, {"environment.factory": Terrain, "environment.max_episode_length": 5})
-    assert new_team(config).picture.ranges == ((0.0, 1.0), (0.0, 255.0), (0.0, 255.0))
+    picture = new_team(config).picture
+    encoder = PictureEncoder(picture, picture.size, None)
+    ones, peaks = encoder._scaled(torch.tensor([1.0, 255.0]).reshape(2, 1, 1, 1).repeat(1, 3, 1, 1)).flatten(
+        1
+    )
+    assert ones.tolist() == pytest.approx([0.88, 1 / 255, 0.88], rel=0.01)
+    assert peaks.max() < 10.0
+
+
+def test_agents_with_one_name_and_no_bounds_are_told_apart_by_their_units():
+    ranges = {f"agent_{index}": each for index, each in enumerate([*CLOCK.values(), [0.2, 3.0]])}
+    kinds = new_team(build_config(None, settings_of(ranges, {"bounded": False}))).kinds
+    assert (kinds.indices, kinds.has_moments) == ((0, 1, 2, 0), True)
+    assert [bool(offset) for (offset,) in kinds.offsets] == [False, False, True]
