@@ -37,6 +37,7 @@ from camac_dra.utils.customisation import Fixed, overridden_methods, signature_o
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelError, check_integer
 from camac_dra.utils.files import StrPath
 from camac_dra.utils.logger import warn_once
+from camac_dra.utils.process_state import preserved_process
 
 
 class BaseModel(nn.Module, ABC):
@@ -197,14 +198,17 @@ def class_path(model_class: type[BaseModel]) -> str:
 
 
 def check_saved_state(model: BaseModel) -> None:
-    """Raise `ModelError` if `load_model` would rebuild a user's model so that it acts differently."""
+    """Raise `ModelError` if `load_model` would rebuild a user's model so that it acts differently.
+
+    A model that `load_model` cannot rebuild at all passes, since only its own `load` can read its file.
+    """
     if type(model).__module__.startswith("camac_dra."):
         return
     try:
         saved = copy_to_cpu(model)
-        with torch.random.fork_rng(devices=[]):
+        with preserved_process():
             type(model)(**model.get_config()).load_state_dict(saved.state_dict())
-    except Exception:  # noqa: BLE001 (only the user can rebuild such a model, and then calls its `load`)
+    except Exception:  # noqa: BLE001 (a user's constructor may raise anything)
         return
 
     def reload() -> BaseModel:

@@ -15,6 +15,7 @@ import torch
 from torch import nn
 
 from camac_dra.utils.errors import ModelError
+from camac_dra.utils.process_state import preserved_process
 
 Forward = Callable[[Any, torch.Tensor], torch.Tensor]  # of a network and its inputs
 
@@ -78,16 +79,11 @@ def _outputs(network: nn.Module, inputs: torch.Tensor, forward: Forward) -> torc
 
 @contextmanager
 def _seeded(seed: int) -> Iterator[None]:
-    states = random.getstate(), np.random.get_state()  # noqa: NPY002
-    try:
-        with torch.random.fork_rng(devices=[]):
-            random.seed(seed)
-            np.random.seed(seed)  # noqa: NPY002
-            torch.default_generator.manual_seed(seed)
-            yield
-    finally:
-        random.setstate(states[0])
-        np.random.set_state(states[1])  # noqa: NPY002
+    with preserved_process():
+        random.seed(seed)
+        np.random.seed(seed)  # noqa: NPY002
+        torch.default_generator.manual_seed(seed)
+        yield
 
 
 def _differences(network: nn.Module, other: nn.Module, kinds: tuple[type, ...]) -> Iterator[str]:

@@ -266,16 +266,13 @@ class TrainingLoop:
                 if needs_evaluation:
                     self.on_evaluation(self.history.evaluations[-1])
         except TrainingDivergedError as error:
-            self._write_metrics(Status.DIVERGED)
             raise self._divergence_error(error) from error
         except (ConfigurationError, ModelError) as error:
             if isinstance(error, WorkerStartError):  # what has been learned is sound
                 self._save_if_possible()
-            self._write_metrics(Status.FAILED)
             raise self._failure_error(error) from error
         except ClusterError as error:
             self._save_if_possible()
-            self._write_metrics(Status.FAILED)
             raise self._cluster_error(error) from error
         finally:
             close_kept_instances()  # a deployment may need their indices
@@ -287,13 +284,14 @@ class TrainingLoop:
 
     @contextmanager
     def _recording_failure(self) -> Iterator[None]:
-        """Mark the run as failed after any error in the block, including an exit in the user's code."""
+        """Record the run's status after any error in the block, including an exit in the user's code."""
         try:
             with reporting_exits():
                 yield
-        except Exception:
+        except Exception as error:
+            has_diverged = isinstance(error, TrainingDivergedError)
             with suppress(OutputError):
-                self._write_metrics(Status.FAILED)
+                self._write_metrics(Status.DIVERGED if has_diverged else Status.FAILED)
             raise
 
     def _save(self) -> None:

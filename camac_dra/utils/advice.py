@@ -49,6 +49,7 @@ _REMEDIES = {
     r"deploy --chaos": "run.deploy with chaos",
     r"the evaluate command": "run.evaluate()",
     r"on the command line is kept": "among the overrides is kept",
+    r" \(--action_mode sampled\)": "",
     r", or use --price FILE": "",
     r", or use evaluate --data": "",
     r" or --storage": "",
