@@ -183,7 +183,7 @@ def lead(gains: np.ndarray) -> str:
     if min(gains.shape) < 2:
         return f"{gains.mean():+.3g}"
     margin = np.hypot(*(stats.t.ppf(0.975, len(values) - 1) * stats.sem(values) for values in means))
-    verdict = "tie" if abs(gains.mean()) <= margin else "win" if gains.mean() > 0 else "loss"
+    verdict = "no lead" if abs(gains.mean()) <= margin else "win" if gains.mean() > 0 else "loss"
     return f"{gains.mean():+.3g} ± {margin:.2g}: {verdict}"
 
 

@@ -48,17 +48,21 @@ def trial(request, config, monkeypatch):
     return lambda: execute_run({"run": {"name": NAME, "algorithm": OWN}}, configs={NAME: as_yaml(config)})
 
 
+class Killed(BaseException):
+    """Ends a training as a kill would, without a record of the failure."""
+
+
 @pytest.mark.slow
 def test_trial_resumes_from_a_checkpoint_that_the_orphan_wrote_during_the_wait(trial, config, monkeypatch):
     with Experiment.start(config.with_value("training.checkpoint_interval", 1)) as orphan:
 
         def die_after_a_checkpoint(evaluation):
             if any(orphan.run.checkpoints.folder.glob("iteration_*")):
-                raise SystemExit("the driver is gone")
+                raise Killed("the driver is gone")
 
         def train_and_exit():
             orphan.loop.on_evaluation = die_after_a_checkpoint
-            with pytest.raises(SystemExit, match="driver"):
+            with pytest.raises(Killed, match="driver"):
                 orphan.train()
             orphan.run.close()
 
