@@ -85,7 +85,7 @@ def script(monkeypatch):
 
 def test_lead_counts_the_noise_of_seeds_and_of_episodes(script):
     by_seed = np.array([[1.0, 1.0], [2.0, 2.0], [3.0, 3.0]])
-    assert script.lead(by_seed) == script.lead(by_seed.T) == "+2 ± 2.5: tie"  # 4.30 / sqrt(3)
+    assert script.lead(by_seed) == script.lead(by_seed.T) == "+2 ± 2.5: no lead"  # 4.30 / sqrt(3)
     assert script.lead(by_seed + 1) == "+3 ± 2.5: win"
     assert script.lead(-by_seed - 1) == "-3 ± 2.5: loss"
 
