@@ -472,7 +472,7 @@ class JointPolicy:
             observation: the observation as returned by the environment.
             agent_id: optional if all agents have the same spaces and share one non-recurrent policy that
                 was trained without agent ids.
-            action_mask: False for invalid actions, in the format that environments use in infos. Required
+            action_mask: as the environment gives it in its infos: flags, or the valid actions. Required
                 if the agent had masks in training, unless the observation holds one.
             action_mode: overrides the policy's action mode for this call.
             neighbours: the observations of the agents that act in this step, by id, for a policy that reads
@@ -542,7 +542,10 @@ class JointPolicy:
         ``action_mask`` is the user's, in the common space or the agent's own.
         """
         head = self.actors[0].head
-        allowed = None if spaces is None else spaces.common_mask(index, action_mask)
+        allowed = None
+        if spaces is not None and self.team is not None:
+            flags = spaces.as_flags(index, action_mask, prefer_lists=self.team.lists_actions)
+            allowed = spaces.common_mask(index, flags)
         if allowed is None:
             allowed = head.mask_of(action_mask)
         return allowed if possible is None else head.mask_of(allowed & possible)  # rejects an empty mask

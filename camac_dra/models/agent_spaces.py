@@ -5,7 +5,7 @@ from typing import Any
 
 import numpy as np
 
-from camac_dra.environment.third_party.mask_sources import observed_mask
+from camac_dra.environment.third_party.mask_sources import as_flags, observed_mask
 from camac_dra.environment.third_party.spaces import MASK, CommonSpaces
 from camac_dra.models.spaces import Description, describe_observation_space, describe_space, space_of
 from camac_dra.utils.errors import ConfigurationError, ModelError
@@ -72,6 +72,10 @@ class AgentSpaces:
             return observed_mask(self._common, index, observation)
         except ConfigurationError as error:
             raise ModelError(str(error)) from None
+
+    def as_flags(self, index: int, action_mask: Any, *, prefer_lists: bool) -> Any:
+        """Convert a list of an agent's valid actions to flags, and return any other mask as it is."""
+        return as_flags(action_mask, self._common.own_actions[index], prefer_lists=prefer_lists)
 
     def possible_actions(self, index: int) -> np.ndarray | None:
         """Return a mask of this agent's valid actions in the common space; None if they are continuous."""

@@ -48,6 +48,7 @@ class PolicyMapping:
     pauses_absent_agents: bool = field(default=False, compare=False)
     masked_agents: frozenset[str] = field(default=frozenset(), compare=False)  # had action masks in training
     kinds: AgentKinds | None = field(default=None, compare=False)  # None if all are scaled alike
+    lists_actions: bool = field(default=False, compare=False)  # its masks were lists of the valid actions
 
     @classmethod
     def of(cls, env: Any, sharing: str = SHARED) -> PolicyMapping:
@@ -225,6 +226,8 @@ class PolicyMapping:
         }
         if self.kinds is not None and self.kinds.has_effect:
             description["kinds"] = self.kinds.to_description()
+        if self.lists_actions:
+            description["lists_actions"] = True
         return description
 
     @classmethod
@@ -257,6 +260,7 @@ class PolicyMapping:
             bool(description["pauses_absent_agents"]),
             frozenset(map(str, description.get("masked_agents", ()))),
             AgentKinds.from_description(description["kinds"]) if "kinds" in description else None,
+            bool(description.get("lists_actions", False)),
         )
 
 

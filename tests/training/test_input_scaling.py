@@ -154,6 +154,25 @@ def test_offsets_are_removed_only_where_float32_would_blur_a_feature():
     assert UNIX_TIME < offsets["clock_0"] < UNIX_TIME + 10
 
 
+class Slow(Gauges):
+    """An endless one, whose readings stand still for ten steps."""
+
+    def step(self, actions):
+        observations, rewards, terminations, _, infos = super().step(actions)
+        return observations, rewards, terminations, terminations, infos
+
+    def reading(self, agent, share):
+        return super().reading(agent, share if self.time > 10 else 0.0)
+
+
+def test_features_that_change_late_in_an_episode_are_measured_too():
+    ranges = {f"agent_{index}": each for index, each in enumerate(CLOCK.values())}
+    slow = {"environment__factory": Slow, "environment__max_episode_length": 20}
+    kinds = new_team(build_config(None, settings_of(ranges, {"bounded": False}, **slow))).kinds
+    assert kinds.indices == (0, 1, 2)
+    assert kinds.offsets[2][0] >= UNIX_TIME
+
+
 def test_observations_stay_raw_without_normalisation():
     assert (
         new_team(build_config(None, settings_of(CLOCK, training__normalize_observations=False))).kinds is None

@@ -9,9 +9,11 @@ from gymnasium import spaces
 
 from camac_dra.models import JointPolicy, load_policy
 from camac_dra.models.policy_loading import make_actors
-from camac_dra.training.environments import check_training_setup
+from camac_dra.models.team import PolicyMapping
+from camac_dra.training.environments import check_training_setup, new_team
 from camac_dra.training.experiment import Experiment
 from camac_dra.utils.errors import ConfigurationError, ModelError
+from camac_dra.utils.run_scope import run_scope
 from tests.environment.third_party.test_answers import LINE, Scripted
 from tests.training.test_third_party_training import third_party
 
@@ -24,6 +26,12 @@ class Late(Scripted):
 
     def close(self) -> None:
         pass
+
+
+class Listing(Late):
+    def __init__(self, given: list[int]) -> None:
+        super().__init__()
+        self.script = {2: {"infos": {"a": {"legal_actions": given}}}}
 
 
 class Observed(Late):
@@ -71,3 +79,14 @@ def test_an_entry_that_may_be_a_mask_in_the_observation_stops_only_a_new_run(tmp
     team = check_training_setup(config.with_value("environment.factory_options", {"key": key, "step": 0}))
     assert (team.masked_agents, team.environment_shape) == ({"b"}, (4,))
     assert check_training_setup(config, team).environment_shape == (4,)
+
+
+@pytest.mark.parametrize(("given", "both"), [([0], {0, 1}), ([1, 1], {1})], ids=["lists", "flags"])
+@run_scope()
+def test_act_reads_a_mask_in_the_form_of_training(given, both, tmp_path: Path) -> None:
+    config = third_party(tmp_path, f"{__name__}.Listing", 3, environment__factory_options={"given": given})
+    team = PolicyMapping.from_description(new_team(config).to_description())
+    policy = JointPolicy(make_actors(config, team)[0], team, config, "sampled")
+    policy.seed(0)
+    for mask, expected in (([0], {0}), ([1], {1}), ([0, 1], both), ([False, True], {1})):
+        assert {policy.act([0.0, 0.0], "a", mask) for _ in range(20)} == expected

@@ -78,9 +78,9 @@ class ThirdPartyTask(Task):
 
     def new_team(self) -> PolicyMapping:
         """Add the offsets and ranges of the simulator's observations."""
-        from camac_dra.training.evaluation.third_party.input_ranges import with_measured_ranges
+        from camac_dra.training.evaluation.third_party.input_ranges import with_measured_inputs
 
-        return with_measured_ranges(super().new_team(), self.config)
+        return with_measured_inputs(super().new_team(), self.config)
 
     def env_factory(self, team: PolicyMapping | None) -> Callable[..., TrainingView]:
         """Return `make_env` with the graph and the scaling of ``team``, or else of a `new_team`."""
