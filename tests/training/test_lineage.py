@@ -2,6 +2,7 @@
 
 import shutil
 import sys
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -110,3 +111,15 @@ def test_a_simulator_of_a_script_is_replayed_with_the_code_of_the_new_run(monkey
     _, first = train(build_config(days(0), {"environment.factory": in_script}))
     config = build_config(days(10, first, test=0), {"environment.factory": in_script})
     assert audit_test(config, config).held_out is False
+
+
+def test_a_source_is_compared_under_another_name_and_reported_if_it_cannot_be():
+    _, first = train(days(0))
+    renamed = {"environment.factory": partial(Days)}
+    configs = [build_config(days(10, first, test=day), renamed) for day in (0, 30)] + [
+        days(10, first, test=30)
+    ]
+    audits = [audit_test(config, config) for config in configs]
+    assert [audit.held_out for audit in audits] == [False, None, None]
+    are_reported = ["could not be compared" in " ".join(audit.caveats(trained=True)) for audit in audits]
+    assert are_reported == [False, True, False]
