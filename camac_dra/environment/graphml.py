@@ -65,6 +65,7 @@ def _match_nodes(nodes: Mapping[str, Mapping[str, Any]], agents: list[str], by_i
         if _is_complete(matching, agents):
             return matching
 
+    _check_spelling(labels, agents)
     uses = Counter(by_label.values())  # a label that several nodes share identifies none of them
     by_name = {node: by_id[node] or (agent if uses[agent] == 1 else None) for node, agent in by_label.items()}
     numbered = {str(index): agent for index, agent in enumerate(agents)} if by_index else {}
@@ -73,6 +74,14 @@ def _match_nodes(nodes: Mapping[str, Mapping[str, Any]], agents: list[str], by_i
         if _is_complete(matching, agents):
             return matching
     raise TopologyError(_describe_mismatch(matching, labels, agents, by_index))
+
+
+def _check_spelling(labels: Mapping[str, str], agents: list[str]) -> None:
+    """Raise `TopologyError` if a label is an agent's name in another case, which no number may overrule."""
+    by_spelling = {agent.casefold(): agent for agent in agents}
+    for label in labels.values():
+        if label not in agents and (agent := by_spelling.get(label.strip().casefold())) is not None:
+            raise TopologyError(f"has the unknown node {label!r}. Did you mean {agent!r}?")
 
 
 def _label_of(node: str, attributes: Mapping[str, Any], names: Names) -> str:

@@ -258,6 +258,7 @@ def test_graphml_node_is_matched_by_id_then_label_then_number(tmp_path, agents, 
     ("nodes", "message"),
     [
         ({"a": "b", "b": "a", "c": None}, "its id is 'a', and its label is 'b'"),
+        ({"0": "C", "1": "A", "2": "B"}, "Did you mean 'c'"),
         ({"0": "c", "1": "a", "2": "bb"}, r"two nodes for 'c': '0' \(c\) and '2' \(bb\)"),
     ],
 )

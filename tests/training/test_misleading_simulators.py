@@ -96,6 +96,7 @@ def stored(folder):
     [
         ({"sales": "mean"}, "sales is a mean over the . to 3 agents"),
         ({"sales": "total"}, None),
+        ({"sleas": "total"}, "Did you mean 'sales'"),
         ({"salse": "total"}, "Did you mean 'sales'"),
         ({"takings": "sum", "Sales": "total"}, "Did you mean 'sales'"),
         ({"takings": "sum"}, None),  # the seed decides who reports it
