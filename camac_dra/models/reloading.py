@@ -14,6 +14,7 @@ import numpy as np
 import torch
 from torch import nn
 
+from camac_dra.models.evaluation_mode import EvaluationMode
 from camac_dra.utils.errors import ModelError
 from camac_dra.utils.process_state import preserved_process
 
@@ -65,7 +66,8 @@ def _accepted_inputs(network: nn.Module, shapes: list[tuple[int, ...]], forward:
         if len(shape) == 2:
             first[..., -1] = second[..., -1] = 1.0  # all rows are valid
         try:
-            forward(network, first)
+            with torch.enable_grad():
+                forward(network, first)
         except Exception:  # noqa: BLE001 (a user's network may raise anything for random inputs)
             continue
         return second
@@ -110,7 +112,7 @@ def _attributes(value: Any) -> Mapping[Any, Any]:
 
 
 def _differ(value: Any, other: Any, kinds: tuple[type, ...], depth: int) -> bool:
-    if value is other or not depth:
+    if value is other or not depth or isinstance(value, EvaluationMode):
         return False
     if isinstance(value, kinds) and isinstance(other, kinds):
         values: list[Any] = [

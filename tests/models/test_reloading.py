@@ -14,7 +14,7 @@ from camac_dra.training.algorithms.ppo import PPO
 from camac_dra.training.environments import check_training_setup, new_team
 from camac_dra.utils.errors import ModelError
 
-LOST = ["tensor", "array", "list", "dict", "unsaved_buffer", "lazy", "counter"]
+LOST = ["tensor", "array", "list", "dict", "unsaved_buffer", "lazy", "counter", "warm_up"]
 KEPT = ["buffer", "module_list", "constant", "cache", "noise"]
 
 
@@ -38,6 +38,7 @@ class Network(BaseModel):
             "module_list": nn.ModuleList([layer]),
             "constant": torch.arange(input_size) / input_size,
             "counter": 0,
+            "warm_up": 0,
         }.get(kind)
 
     def forward(self, x):
@@ -48,6 +49,8 @@ class Network(BaseModel):
                 self.part = torch.randn(x.shape[-1])
             case "counter":
                 self.part += 1
+            case "warm_up" if torch.is_grad_enabled():
+                self.part += 0.005
             case "cache":
                 self.part = x.sin()
             case "noise":
