@@ -1,5 +1,6 @@
 """CAMAC-DRA: multi-agent training and coordination for distributed resource allocation, on Ray."""
 
+import random as _random
 import time as _time
 from importlib import import_module as _import_module
 from typing import Any as _Any
@@ -16,7 +17,12 @@ __all__ = ["Run", "open_run", "train"]
 
 
 def __getattr__(name: str) -> _Any:
-    """Load the names of `camac_dra.api` on first use, since they import torch and Ray."""
+    """Load `camac_dra.models` and the names of `camac_dra.api` on first use, since they import torch."""
+    if name == "models":
+        return _import_module(f"{__name__}.models")
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(_import_module(f"{__name__}.api"), name)
+    state = _random.getstate()  # some libraries draw numbers when they are imported
+    api = _import_module(f"{__name__}.api")
+    _random.setstate(state)
+    return getattr(api, name)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from dataclasses import dataclass, field
@@ -16,6 +17,7 @@ from camac_dra.config.code_settings import with_script_code
 from camac_dra.config.command_line import module_command
 from camac_dra.config.config_loader import Source, build_config
 from camac_dra.config.schema import HAS_AGENTS, Config
+from camac_dra.config.schema.third_party import GYMNASIUM_ID
 from camac_dra.coordination.agent import Agent
 from camac_dra.deployment.learning.store import ONLINE_LEARNING_CAVEAT, has_learned_online
 from camac_dra.models.acting import JointPolicy
@@ -83,6 +85,7 @@ class Run:
         """
         _, config = _agents_and_config(self.checkpoint, self.config, overrides, trust=True)
         policy = load_policy_for(self.checkpoint, config.environment.held_out(), trust=config)
+        policy.action_mode = self._chosen_mode() or policy.action_mode
         display = make_display(quiet=self.quiet)
         result = run_evaluation(policy, config, select_heuristics(config), self.folder, display)
         if not self.quiet:
@@ -114,11 +117,16 @@ class Run:
             _, config = _agents_and_config(self.checkpoint, self.config, overrides, trust=True)
         folder = timestamped_folder(self.checkpoint, "deployed") if log_dir is None else nullcontext(log_dir)
         make_display(quiet=self.quiet).say("Starting the agents as Ray actors")
+        options.setdefault("action_mode", self._chosen_mode())
         with folder as log:
             deployed = deploy_agent(agent, self.checkpoint, config=config, log_dir=log, **options)
         if not self.quiet:
             print(f"{deployed.text()}\nLog:         {log}")
         return deployed
+
+    def _chosen_mode(self) -> str | None:
+        """Return the action mode of `policy`, which the caller may have set, if it has been loaded."""
+        return self.policy.action_mode if "policy" in vars(self) else None
 
 
 @python_call()
@@ -134,8 +142,8 @@ def train(
     """Train agents, print their comparison with the baselines, and write the run folder, as ``train`` does.
 
     Args:
-        problem: a simulator's class or factory; or a configuration: a file, a built-in name, a dict or a
-            `Config`. With None, it is the default problem.
+        problem: a simulator's class, factory or Gymnasium id; or a configuration: a file, a built-in name, a
+            dict or a `Config`. With None, it is the default problem.
         overrides: settings by dotted path. One that takes the path of code also takes the class or function.
         size: a preset in the configuration's ``sizes``.
         address: the Ray cluster to train on.
@@ -149,7 +157,9 @@ def train(
     """
     check_not_importing()
     settings = dict(overrides or {})
-    if callable(problem):
+    if callable(problem) or (
+        isinstance(problem, str) and re.fullmatch(GYMNASIUM_ID, problem) and not Path(problem).exists()
+    ):
         if settings.setdefault(_FACTORY, problem) is not problem:
             raise ConfigurationError(f"{_FACTORY}: is given twice, as the problem and among the overrides")
         problem = None
