@@ -219,6 +219,7 @@ def _run_script(streams: Sequence[int], argv: list[str], environ: dict[str, str]
     sys.path[:0] = map(os.path.abspath, filter(None, environ.get("PYTHONPATH", "").split(os.pathsep)))
     if argv[0] == "-m":
         atexit.unregister(os._exit)  # tests read a driver's exit code and last words
+        atexit.register(gc.unfreeze)  # Triton would add a report of its frozen objects as leaks
         sys.path.insert(0, os.getcwd())
         sys.argv = argv[1:]
         runpy.run_module(argv[1], run_name="__main__", alter_sys=True)

@@ -15,6 +15,7 @@ from camac_dra.environment.third_party import ThirdPartyFactory
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.algorithms.ppo import compute_targets
 from camac_dra.training.algorithms.transitions import n_step_transitions, team_transitions
+from camac_dra.training.environments import new_team
 from camac_dra.training.evaluation.third_party.comparison import RandomPolicy, run_baseline, run_policy
 from tests.training.test_third_party_training import third_party
 
@@ -196,11 +197,12 @@ def idle(env, observations):
 
 
 def algorithm_for(kind, **settings):
-    EPISODES.clear()
     config = third_party(
         Path("unused"), f"{__name__}.{kind}", LENGTH, environment__competitive=False, **settings
     )
-    return make_algorithm(config)
+    team = new_team(config)
+    EPISODES.clear()  # forget the episodes that measured the inputs
+    return make_algorithm(config, team)
 
 
 def finished():

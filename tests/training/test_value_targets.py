@@ -17,6 +17,7 @@ from camac_dra.rllib.run_config import algorithm_config
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.algorithms.ppo import compute_targets
 from camac_dra.training.algorithms.transitions import n_step_transitions
+from camac_dra.training.environments import new_team
 from tests.training import drawn_jobs
 from tests.training.drawn_jobs import PLANS, Jobs, reference_targets, value
 from tests.training.test_third_party_training import third_party
@@ -51,11 +52,17 @@ def settings(kind, steps, seed, **options):
     )
 
 
+def algorithm_for(config):
+    team = new_team(config)
+    PLANS.clear()  # forget the episodes that measured the inputs
+    return make_algorithm(config, team)
+
+
 # Each route yields the observations and the value targets of one fragment after another.
 
 
 def own_ppo(config):
-    algorithm = make_algorithm(config)
+    algorithm = algorithm_for(config)
     policy = algorithm.learner.policies["shared"]
     policy.values = lambda x, joint: value(x)
     while True:
@@ -66,7 +73,7 @@ def own_ppo(config):
 
 
 def own_replay(config):
-    runner = make_algorithm(config).env_runner
+    runner = algorithm_for(config).env_runner
     while True:
         rows = n_step_transitions(runner.sample(), ALL, N_STEP, GAMMA)
         yield rows.states, rows.rewards + rows.discounts * value(rows.next_states)
@@ -74,7 +81,7 @@ def own_replay(config):
 
 def array_samples(config):
     """Yield the modules, and a sample as two learners would get it."""
-    team = make_algorithm(config).learner.team
+    team = algorithm_for(config).learner.team
     runner = ArrayEnvRunner(config=algorithm_config(config, team), worker_index=0)
     runner.module["shared"].compute_values = lambda batch: value(batch["obs"])
     steps = config.training.fragment_length
