@@ -262,12 +262,8 @@ class Experiment(AbstractContextManager["Experiment"]):
         overrides = with_code_paths(overrides or {})
         _check_evaluation_unchanged(path, overrides, options.trust)
         run_dir = find_run_directory(path)
-        if run_dir is not None and (fixed := {"training.name", "training.output_dir"} & overrides.keys()):
-            raise ConfigurationError(
-                f"--{min(fixed)}: cannot be changed when a run is resumed, because the run stays in its "
-                "folder. To continue in a new folder, copy a checkpoint out of the run's folder. Then "
-                "resume from the copied checkpoint"
-            )
+        if run_dir is not None:
+            _check_folder_unchanged(overrides)
         with ExitStack() as undo:  # lock the folder first, so that no other process changes it meanwhile
             run = None if run_dir is None else RunDirectory.open(run_dir)
             if run is not None:
@@ -278,10 +274,7 @@ class Experiment(AbstractContextManager["Experiment"]):
             options.display.say(f"Resuming from {source}")
             config = task_for(config, probe=False).resumed_with(checkpoint.team)
             outputs = OutputWatch(config)
-            current = check_training_setup(config, checkpoint.team, gpu_elsewhere=options.address is not None)
-            if differing := "; ".join(checkpoint.team.differences(current).values()):
-                raise CheckpointError(f"{source}: belongs to another environment: {differing}")
-            team = replace(checkpoint.team, own_spaces=current.own_spaces)  # older checkpoints have none
+            team = _resumed_team(source, checkpoint.team, config, gpu_elsewhere=options.address is not None)
             if run is None:
                 run = RunDirectory.create(config)
                 undo.callback(run.discard)
@@ -534,6 +527,26 @@ def _check_data_unchanged(source: Path, checkpoint: Checkpoint, config: Config) 
     ]
     if changed:
         raise changed_inputs_error(run_dir or source, changed)
+
+
+def _resumed_team(
+    source: Path, stored: PolicyMapping, config: Config, *, gpu_elsewhere: bool
+) -> PolicyMapping:
+    """Return the team of the checkpoint ``source``, or raise `CheckpointError` if it does not fit."""
+    current = check_training_setup(config, stored, gpu_elsewhere=gpu_elsewhere)
+    if differing := "; ".join(stored.differences(current).values()):
+        raise CheckpointError(f"{source}: belongs to another environment: {differing}")
+    return replace(stored, own_spaces=current.own_spaces)  # older checkpoints have none
+
+
+def _check_folder_unchanged(overrides: Mapping[str, Any]) -> None:
+    """Reject overrides that would move a resumed run to another folder."""
+    if fixed := {"training.name", "training.output_dir"} & overrides.keys():
+        raise ConfigurationError(
+            f"--{min(fixed)}: cannot be changed when a run is resumed, because the run stays in its "
+            "folder. To continue in a new folder, copy a checkpoint out of the run's folder. Then "
+            "resume from the copied checkpoint"
+        )
 
 
 def _check_evaluation_unchanged(path: StrPath, overrides: Mapping[str, Any], trust: Trust) -> None:

@@ -10,7 +10,7 @@ from typing import Literal
 from camac_dra.utils.errors import CamacError
 
 CALLER: ContextVar[Literal["command", "python"] | None] = ContextVar("caller", default=None)
-"""Who has made the outermost call that is in progress, if any."""
+"""The interface of the outermost call in progress, or None outside a call."""
 
 _ORDERS = "environment.dynamics.options"
 _ARGUMENTS = "action_mode address agent agents_per_actor chaos checkpoint interval plant quorum size steps"

@@ -79,7 +79,7 @@ class Verdict:
     ) -> Self:
         """Return the verdict on ``leads``, which holds each sample's estimate of the lead per episode.
 
-        Nobody leads if the interval includes zero, or if the lead is negligible compared with ``optimum``,
+        A lead does not count if its interval includes zero, or if it is negligible compared with ``optimum``,
         the best possible score (0 if unknown). That is a tie only if the interval is narrow: within
         `NARROW_SHARE` of a positive ``optimum``, or else of the `score_scale` in ``scale``. Scores up to
         ``tolerance`` count as rounding error.
@@ -154,7 +154,7 @@ class Verdict:
 
     @property
     def is_inconclusive(self) -> bool:
-        """Whether nobody is shown to lead, but the interval is too wide for a tie."""
+        """Whether the lead is insignificant or negligible, but its interval is too wide for a tie."""
         if self.measured != "tie" or self.interval is None:
             return False
         return max(map(abs, self.interval)) > self.narrow
